@@ -2,7 +2,7 @@
 
 A compaction at revision C keeps each key's newest revision up to C and all later ones; of a key
 that was deleted at C, only the later ones. It first computes the compaction hash, if that is
-enabled. Then it sweeps the key index, which knows every row to delete, so no value is read again.
+enabled. Then it sweeps the key index, which knows every row to delete, so the file is not scanned.
 
 Reads and writes continue between steps. A key's rows are deleted oldest first, so the database is
 valid after a crash at any point, and a restart simply begins again.

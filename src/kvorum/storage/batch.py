@@ -19,13 +19,15 @@ class Batch:
     `sorted_keys` relies on.
     """
 
-    __slots__ = ("_sorted_keys", "packs", "rows")
+    __slots__ = ("_sorted_keys", "damage", "packs", "rows")
 
     def __init__(self) -> None:
         self.rows: list[Rows] = [{} for _ in TABLES]
         self._sorted_keys: list[list[bytes]] = [[] for _ in TABLES]
         self.packs = True
         """Whether its deletes leave their pages well filled; see `packing`."""
+        self.damage = ""
+        """What its packing found wrong with the file. The committer sets it."""
 
     def __len__(self) -> int:
         """Return the number of changed rows."""

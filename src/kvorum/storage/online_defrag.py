@@ -94,6 +94,7 @@ class Rewrite:
             for start in range(0, len(keys), CHUNK_ROWS):
                 part = keys[start : start + CHUNK_ROWS]
                 chunk = Batch()
+                chunk.packs = False  # the new file would grow by the neighbors' pages
                 values = [used.get(bucket, key) for key in part]
                 chunk.rows[bucket.index].update(zip(part, values, strict=True))
                 yield chunk

@@ -9,7 +9,8 @@ this, but it can be led to merge:
 3. Restore the values in key order. Each page that overflows splits after the last row that fits.
 
 All of this happens in the caller's transaction, so neither a reader nor a crash sees an empty
-value.
+value. Each neighbor is read whole, even a large one that stays as it is: py-lmdb tells a value's
+size without a copy only in a transaction that returns buffers, which any write invalidates.
 
 Pages have no checksums. Near a damaged key, a lookup can miss a row or find another, and step 3
 would then leave a value empty. So the keys must be in order, and each restored value must replace
@@ -54,7 +55,7 @@ def delete_and_pack(
         for key in neighbors:
             value = txn.get(key, None, table)  # from the root: a cursor trusts its page's keys
             if value is None:
-                raise DamagedNeighborError
+                raise DamagedNeighborError(f"a lookup misses the row {key.hex()}")
             if len(key) + len(value) <= inline_bytes:
                 rows.append((key, value))
                 txn.put(key, b"", db=table)
@@ -62,9 +63,9 @@ def delete_and_pack(
             txn.delete(key, db=table)
         for key, value in rows:
             if txn.replace(key, value, db=table) != b"":
-                raise DamagedNeighborError
+                raise DamagedNeighborError(f"the row {key.hex()} is not where it was written")
     except DAMAGE as error:
-        raise DamagedNeighborError from error
+        raise DamagedNeighborError(str(error)) from error
     return set(found)
 
 
@@ -97,7 +98,7 @@ def _survey(
             if kept == NEIGHBORS:
                 break
     if walked != sorted(set(walked)):
-        raise DamagedNeighborError
+        raise DamagedNeighborError("rows are out of order")
     return [key for key in walked if key in wanted], [key for key in walked if key not in wanted]
 
 

@@ -121,20 +121,7 @@ class State:
             checkpoint_persist=options.lease_checkpoint_persist,
         )
         self._open_users(options, emulates_36=rules is V3_6)
-        index = open_index(self.backend, rules, opened.directories.snap / saved_index.NAME, log)
-        # After the lessor: the store attaches keys to leases.
-        self.store = Store(
-            self.backend,
-            self.lessor,
-            rules=dataclasses.replace(
-                rules, hash_compactions=rules.hash_compactions or options.compact_hash_check
-            ),
-            on_compacted=self._compacted,
-            stored=index,
-        )
-        self.compaction_pace = CompactionPace(
-            self.store, options.compaction_batch_limit, options.compaction_sleep_interval_s
-        )
+        self._open_store(options, rules, opened.directories.snap / saved_index.NAME)
         self.hub = WatchHub(
             self.store,
             header=self.headers.at,
@@ -147,6 +134,22 @@ class State:
         self.applier = Applier(self, log)
         if self.auth.enabled:
             self.applier.authorize_anonymous_proposals()
+
+    def _open_store(self, options: ServerOptions, rules: Rules, index_path: Path) -> None:
+        """Call it after the lessor is made: the store attaches keys to leases."""
+        self.backend.on_damage = self._log_damage
+        self.store = Store(
+            self.backend,
+            self.lessor,
+            rules=dataclasses.replace(
+                rules, hash_compactions=rules.hash_compactions or options.compact_hash_check
+            ),
+            on_compacted=self._compacted,
+            stored=open_index(self.backend, rules, index_path, self._log),
+        )
+        self.compaction_pace = CompactionPace(
+            self.store, options.compaction_batch_limit, options.compaction_sleep_interval_s
+        )
 
     def _open_users(self, options: ServerOptions, *, emulates_36: bool) -> None:
         self.on_auth_enabled: Callable[[], None] = lambda: None
@@ -282,6 +285,14 @@ class State:
     def _compact_step(self) -> None:
         self._compaction_scheduled = False
         self.schedule_compaction_step(self.compaction_pace.take_turn())
+
+    def _log_damage(self, damage: str) -> None:
+        self._log.error(
+            "compaction found damage in the database",
+            path=str(self.backend.path),
+            error=damage,
+            remedy="replace this member; if it is the only one, restore a backup",
+        )
 
     def _compacted(self, compaction: Compaction) -> None:
         """Log a finished compaction as the emulated version does."""

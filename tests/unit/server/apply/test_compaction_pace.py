@@ -115,3 +115,12 @@ def test_flags_limit_the_rate_whatever_is_written(m: Member) -> None:
         overwrite(m, 1_000)
         pace.take_turn()
     assert 0 < store.counters.rows_compacted <= 5 * 10
+
+
+def test_large_limit_shortens_the_pauses_and_keeps_commits_small(m: Member) -> None:
+    store, pace = m.store, CompactionPace(m.store, 50_000, 100)
+    overwrite(m, 2_000)
+    store.compact(store.revision)
+    while not store.counters.rows_compacted:
+        pause_s = pace.take_turn()
+    assert (store.counters.rows_compacted, pause_s + TURN_S) == (500, 1)

@@ -1,0 +1,108 @@
+"""Beside a long reader no page is reused, so a compaction copies no more than plain deletes."""
+
+from __future__ import annotations
+
+import sys
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
+from functools import partial
+from pathlib import Path
+from random import Random
+from subprocess import PIPE
+
+import pytest
+
+from kvorum.mvcc.store import Store
+from kvorum.server.apply.compaction_pace import CompactionPace
+from kvorum.storage import Backend
+from kvorum.storage.buckets import KEY
+from tests.programs import start_program
+from tests.seeds import SEED
+from tests.unit.mvcc.watch.hubs import Member
+from tests.unit.storage.test_online_defrag import commit_until, copied, hold, install
+from tests.waiting import wait_until
+
+KEYS = 3_000
+BLOCKED_WORKER = """
+import contextlib, os, runpy, sys
+
+os.set_blocking(1, False)
+with contextlib.suppress(BlockingIOError):
+    while True:
+        os.write(1, bytes(4096))
+os.set_blocking(1, True)
+runpy.run_module(sys.argv.pop(1), run_name="__main__")
+"""
+"""With a full pipe, a worker stops at its first output, for which it has opened the file."""
+
+
+@contextmanager
+def worker(name: str, argument: str, backend: Backend) -> Iterator[None]:
+    arguments = f"kvorum.server.workers.{name}", backend.path, argument.format(backend.path)
+    with start_program(sys.executable, "-c", BLOCKED_WORKER, *arguments, stdin=PIPE, stdout=PIPE):
+        wait_until(lambda: backend.open_readers() == 2)
+        yield
+
+
+READERS = {
+    "snapshot": partial(worker, "snapshot", "snapshot"),
+    "follower": partial(worker, "snapshot", "lmdb"),
+    "hash": partial(worker, "hash", "term"),
+    "defrag": partial(worker, "defrag", "{}.copy"),
+}
+
+
+@contextmanager
+def with_history(path: Path) -> Iterator[Store]:
+    """Yield a store in which a scattered tenth of the rows is superseded."""
+    with Backend.open(path, fsync=False, batch_interval_s=3_600) as backend:
+        member = Member(backend, None)
+        for numbers in (range(KEYS), Random(SEED).sample(range(KEYS), KEYS // 10)):
+            member.txn([(b"%d" % number, bytes(1_100)) for number in numbers])
+        backend.commit()
+        yield member.store
+
+
+def compact(store: Store) -> None:
+    pace, backend = CompactionPace(store, 20, 0.01), store.backend
+    store.compact(store.revision)
+    while store.compactions:
+        pace.take_turn()
+        commit_until(backend, lambda: backend.is_settled)
+
+
+def delete_plainly(store: Store) -> None:
+    store.compact(store.revision)
+    while store.step_compaction():
+        pass
+    store.backend.skip_packing()
+
+
+@pytest.mark.parametrize("reader", READERS)
+def test_compaction_beside_a_reader_grows_the_file_like_plain_deletes(tmp_path, reader) -> None:
+    with with_history(tmp_path / "plain") as plain, with_history(tmp_path / "db") as store:
+        delete_plainly(plain)
+        plain.backend.commit()
+        with READERS[reader](store.backend):
+            compact(store)
+            store.backend.commit()
+        assert store.backend.count(KEY) == KEYS
+        assert store.backend.size() <= plain.backend.size()
+
+
+def test_replay_of_a_compaction_grows_the_copy_like_plain_deletes(tmp_path: Path) -> None:
+    def size_after(delete: Callable[[Store], None]) -> int:
+        with with_history(tmp_path / delete.__name__) as store:
+            backend = store.backend
+            rewrite = copied(backend, tmp_path / "copy")
+            delete(store)
+            backend.commit()
+            hold(backend, rewrite)
+            for chunk in backend.chunks(rewrite):
+                chunk.packs &= delete is compact
+                rewrite.write(chunk)
+            install(backend, rewrite)
+            assert backend.count(KEY) == KEYS
+            return backend.size()
+
+    assert size_after(compact) <= size_after(delete_plainly)
