@@ -11,7 +11,7 @@ from typing import Any
 import lmdb
 import pytest
 
-from kvorum.client import Client, ClientOptions
+from kvorum.client import Client, ClientOptions, op_put
 from kvorum.embed import Member
 from kvorum.errors import NoSpaceError
 from kvorum.server.maintenance import defrag_space, nospace
@@ -19,6 +19,7 @@ from kvorum.storage.buckets import BUCKETS, KEY, REVISION_BYTES
 from kvorum.storage.bulk import BulkWriter
 from kvorum.storage.layouts import HEADS_TABLE
 from kvorum.storage.lmdb_file import LmdbFile
+from tests.rows import revision_key
 from tests.unit.embed.clusters import cluster_of_three, member_of, new_url
 from tests.unit.server.fakes import Events, recording_log
 from tests.waiting import async_wait_until
@@ -243,3 +244,79 @@ async def test_defrag_round_waits_for_running_defrag(tmp_path: Path) -> None:
             await by_client
             assert order[0] == leader.config.name
             assert sorted(order) == ["m1", "m2", "m3"]
+
+
+async def write_tenants(client: Client, count: int) -> None:
+    """Write small values of four tenants in turn, so that each page has rows of all of them."""
+    for first in range(0, count, 100):
+        keys = [b"%d/%04d" % (number % 4, number) for number in range(first, first + 100)]
+        await client.kv.txn().then(*(op_put(key, bytes(500)) for key in keys)).commit()
+
+
+async def delete_and_compact(client: Client, start: bytes, end: bytes) -> None:
+    await client.kv.compact((await client.kv.delete(start, end)).header.revision, physical=True)
+
+
+async def test_nospace_recovery_tries_again_after_enough_scattered_deletes(
+    tmp_path, monkeypatch
+) -> None:
+    options: dict[str, Any] = {"quota_backend_bytes": QUOTA, "kvorum_nospace_cure": True}
+    async with (
+        member_of(tmp_path, "m1", {"m1": new_url()}, **options) as member,
+        Client(member.client_urls, options=OPTIONS) as client,
+    ):
+        events, order = log_of(member), defragmented([member])
+        await write_tenants(client, 3_400)
+        member.server.state.backend.commit()
+        with pytest.raises(NoSpaceError):
+            await client.kv.put(b"large", bytes(QUOTA // 4))
+        await async_wait_until(lambda: FULL in events.messages)
+        monkeypatch.setattr(nospace, "RETRY_S", 0)
+        await delete_and_compact(client, b"0/", b"0/0010")
+        await member.server.maintenance.nospace_recovery._try()
+        assert len(order) == 1
+        await delete_and_compact(client, b"0/", b"0/2800")
+        await async_wait_until(lambda: ROOM in events.messages)
+        assert len(order) == 2
+
+
+async def test_matching_rule_copies_a_file_that_has_lost_scattered_rows(tmp_path: Path) -> None:
+    options: dict[str, Any] = {"kvorum_defrag_rule": "dbSize > 0", "compaction_batch_limit": 10}
+    async with (
+        member_of(tmp_path, "m1", {"m1": new_url()}, **options) as member,
+        Client(member.client_urls, options=OPTIONS) as client,
+    ):
+        order, rounds = defragmented([member]), member.server.maintenance.defrag_rounds
+        await write_tenants(client, 1_000)
+        for number in range(4):  # beside these, the free pages are few
+            await client.kv.put(b"large%d" % number, bytes(1_000_000))
+        await rounds.round()
+        await client.kv.delete(b"0/", b"1/")
+        await delete_and_compact(client, b"1/", b"1/0002")
+        for _ in range(2):
+            await rounds.round()
+        assert len(order) == 2
+
+
+async def test_compaction_beside_reads_and_a_watch_packs_and_logs_damage(tmp_path: Path) -> None:
+    async with (
+        member_of(tmp_path, "m1", {"m1": new_url()}) as member,
+        Client(member.client_urls, options=OPTIONS) as client,
+        client.watch(b"k", b"l", start_revision=1) as watcher,
+    ):
+        state = member.server.state
+        state._log, events = recording_log()
+        for key in (b"k1", b"k2", b"k3", b"k4", b"k5", b"k1"):
+            revision = (await client.kv.put(key, b"value")).header.revision
+        state.backend.commit()
+        await anext(watcher)
+        await client.kv.get(b"k", b"l")
+        value = state.backend.get(KEY, revision_key(3, 0))
+        with state.backend.path.open("r+b") as file:
+            data = file.read().replace(revision_key(3, 0) + value, revision_key(4, 1) + value)
+            file.seek(0)
+            file.write(data)
+        await client.kv.compact(revision, physical=True)
+        state.backend.commit()
+        fields = events.fields_of("compaction found damage in the database")
+        assert fields["error"] == "rows are out of order"

@@ -36,8 +36,8 @@ RETRY_S: Final = 60.0
 DATA_MAX: Final = 0.85
 """With more of the quota in use, a member is defragmented only once per NOSPACE alarm.
 
-The size in use counts whole pages, so only that attempt shows how much of them is empty. A second
-follows if deletions then bring the size in use below `USAGE_DISARMED`.
+The size in use counts whole pages, so only that attempt shows how much of them is empty. Another
+follows whenever enough was deleted since then that it could end below `USAGE_DISARMED`.
 """
 
 _FILLED: Final = (

@@ -8,6 +8,7 @@ end.
 from __future__ import annotations
 
 import asyncio
+from mmap import PAGESIZE
 from typing import Final
 
 from kvorum.cluster.member import Member
@@ -24,16 +25,18 @@ from kvorum.server.interfaces.peers import (
 )
 from kvorum.server.maintenance.defrag import Defragmenter
 from kvorum.server.options import ServerOptions
+from kvorum.storage.buckets import KEY
 
 POLL_S_MIN: Final = 0.05
 POLL_S_MAX: Final = 1.0
 FREE_BYTES_MIN: Final = 100 << 20
 FREE_PART_MIN: Final = 0.1
-GROWTH_MIN: Final = 0.1
-"""A scheduled defragmentation is skipped if free space and growth are below all three limits.
+CHANGE_MIN: Final = 0.1
+"""A scheduled defragmentation is skipped if free space and change are below all three limits.
 
 Otherwise a rule that always matches (`dbQuotaUsage > 0.7` with that much data) would copy it in
-vain. Growth counts from the last defragmentation, because partly empty pages are not free.
+vain. Partly empty pages are not free, so a file that has grown or lost rows since the last
+defragmentation counts as changed.
 """
 
 
@@ -47,6 +50,8 @@ class OwnDatabase:
         self._task: asyncio.Task[None] | None = None
         self._defragmented_puts = -1
         """The store's count of puts at the last success. It stands still during an alarm."""
+        self._defragmented_deletes = 0
+        """Its count of compacted rows when that defragmentation began."""
         self._had_room = False
         """`_has_room` after that success."""
 
@@ -69,28 +74,42 @@ class OwnDatabase:
     def _wants(self, reason: DefragReason) -> bool:
         if reason is not DefragReason.SCHEDULE:
             has_tried = self._defragmented_puts == self._store.counters.puts
-            has_gained_room = self._has_room() and not self._had_room
-            is_futile = reason is DefragReason.FILLED and has_tried and not has_gained_room
+            is_futile = reason is DefragReason.FILLED and has_tried and not self._may_gain_room()
             return self._options.kvorum_nospace_auto_recovery and not is_futile
         if self._options.defrag_schedule is None:
             return False
         sizes = self.state().sizes
         free = sizes.size - sizes.in_use
-        has_grown = sizes.size >= (1 + GROWTH_MIN) * self._store.backend.defragmented_bytes
-        if not has_grown and free < min(FREE_BYTES_MIN, FREE_PART_MIN * sizes.size):
+        if not self._has_changed() and free < min(FREE_BYTES_MIN, FREE_PART_MIN * sizes.size):
             return False
         return self._options.defrag_rule.holds(sizes)
 
-    def _has_room(self) -> bool:
-        """Return whether a file of only the pages in use would end the NOSPACE alarm."""
+    def _has_changed(self) -> bool:
+        backend = self._store.backend
+        has_grown = backend.size() >= (1 + CHANGE_MIN) * backend.defragmented_bytes
+        return has_grown or backend.count(KEY) < (1 - CHANGE_MIN) * backend.defragmented_rows
+
+    def _may_gain_room(self) -> bool:
+        """Return whether the deletions since the last success could end the NOSPACE alarm.
+
+        Scattered deletes free no page, and the sizes of their rows are unknown. But each leaves at
+        most a page of space that still counts as in use.
+        """
+        if deletes := self._store.counters.rows_compacted - self._defragmented_deletes:
+            return self._has_room(empty_bytes=deletes * PAGESIZE)
+        return self._has_room() and not self._had_room
+
+    def _has_room(self, empty_bytes: int = 0) -> bool:
+        """Return whether a file of the pages in use, less `empty_bytes`, would end the alarm."""
         sizes = self.state().sizes
-        return sizes.in_use / sizes.quota < USAGE_DISARMED
+        return (sizes.in_use - empty_bytes) / sizes.quota < USAGE_DISARMED
 
     async def _defragment(self) -> None:
-        puts = self._store.counters.puts
+        puts, deletes = self._store.counters.puts, self._store.counters.rows_compacted
         try:
             await self._defragmenter.defragment()
-            self._defragmented_puts, self._had_room = puts, self._has_room()
+            self._defragmented_puts, self._defragmented_deletes = puts, deletes
+            self._had_room = self._has_room()
         except WireError:
             pass  # already logged, and the database is unchanged
         finally:
