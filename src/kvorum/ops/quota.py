@@ -14,7 +14,6 @@ from kvorum.ops.http_probes import HttpProbe
 from kvorum.ops.invocation import Invocation
 from kvorum.ops.keys.reader import changes, oldest_revision, read
 from kvorum.proto.alarms import QUOTA_BYTES_DEFAULT
-from kvorum.proto.kv_pb2 import Event
 from kvorum.proto.ranges import EVERYTHING_AFTER
 from kvorum.proto.rpc_pb2 import NOSPACE, StatusResponse
 from kvorum.rules.defrag import Sizes
@@ -77,24 +76,20 @@ def quota_flag(sizes: Sizes) -> str:
 
 async def _estimate_size(client: Client) -> int:
     """Return the size of a new database with the keys and their history, by reading them all."""
-    size = 0
-    async for kv in read(client, _EVERYTHING):  # at no fixed revision, which could be compacted
-        size += kv.ByteSize() + ROW_BYTES
-    with suppress(CompactedError):  # the second replay has a whole interval of compaction
-        return size + await _history_size(client)
-    return size + await _history_size(client)
+    with suppress(CompactedError):  # the second attempt has a whole interval of compaction
+        return await _sum_rows(client)
+    return await _sum_rows(client)
 
 
-async def _history_size(client: Client) -> int:
-    """Return the size of the replaced values and the tombstones."""
+async def _sum_rows(client: Client) -> int:
+    """Return the size of the keys at the oldest revision, and of all later puts and tombstones."""
     oldest = await oldest_revision(client, _EVERYTHING)
-    newest = (await client.kv.get(b"\0", count_only=True)).header.revision
     size = 0
-    async for event in changes(client, _EVERYTHING, oldest, newest, prev_kv=True):
-        if event.prev_kv.key:
-            size += event.prev_kv.ByteSize() + ROW_BYTES
-        if event.type == Event.DELETE:
-            size += event.kv.ByteSize() + ROW_BYTES
+    async for kv in read(client, _EVERYTHING, oldest):
+        size += kv.ByteSize() + ROW_BYTES
+    newest = (await client.kv.get(b"\0", count_only=True)).header.revision
+    async for event in changes(client, _EVERYTHING, oldest, newest):
+        size += event.kv.ByteSize() + ROW_BYTES
     return size
 
 

@@ -53,7 +53,7 @@ export function space(main, params, signal) {
     const shown = {
       pause: isScanning,
       resume: !is_done && !isScanning,
-      faster: isScanning && throttled && !has_keys,
+      faster: isScanning && throttled,
       history: is_done && !has_history,
       again: !isScanning,
     };
@@ -133,7 +133,7 @@ function crumbs({ trail }, by) {
 }
 
 function state({ usage, is_done, has_keys, has_history, throttled, scanned, total }, isOn, age_s) {
-  const history = has_history && has_keys ? `, ${size(usage.revisions_bytes)} of history` : "";
+  const history = has_history && is_done ? `, ${size(usage.revisions_bytes)} of history` : "";
   const figures = h("strong", `${plural(usage.keys, "key")}, ${size(usage.bytes)}${history}`);
   if (is_done) return [figures, ". Measured ", ago(age_s), "."];
   const count = total === null ? "" : ` (${number(Math.min(scanned, total))} of ${number(total)})`;
@@ -143,7 +143,7 @@ function state({ usage, is_done, has_keys, has_history, throttled, scanned, tota
     isOn
       ? `Reading ${has_keys ? "history" : `keys${count}`}…`
       : ["Paused; begun ", ago(age_s), "."],
-    isOn && throttled && !has_keys && " Throttled to avoid delaying writes.",
+    isOn && throttled && " Throttled to avoid delaying writes.",
   ];
 }
 
@@ -191,7 +191,7 @@ function treemap(rows, report, prefix, by, width) {
     h("div", report.has_resources && tabs("Grouping", groupings, by)),
     // The table has the same data, and leads to the same places.
     h("div.treemap", { "aria-hidden": "true" }, tiles(shown, width, innerWidth < 720 ? 300 : 380)),
-    report.has_history && h("small.caption", "Tiles and shares include history."),
+    report.has_history && report.is_done && h("small.caption", "Tiles and shares include history."),
   ];
 }
 
@@ -229,7 +229,8 @@ function tiles(rows, width, height) {
   });
 }
 
-function usageCard(rows, { has_history, has_resources }, by) {
+function usageCard(rows, { has_history, has_resources, is_done }, by) {
+  const showsHistory = has_history && is_done;
   const total = totalWeight(rows);
   const history = ({ isKey, revisions, revisions_bytes }) =>
     !isKey && h("span", { title: plural(revisions, "revision") }, size(revisions_bytes));
@@ -243,12 +244,12 @@ function usageCard(rows, { has_history, has_resources }, by) {
     has_resources && by === "kubernetes" ? "Resources" : "Contents",
     null,
     table(
-      ["Name", ">Keys", ">Size", ...(has_history ? [">History"] : []), ">Share"],
+      ["Name", ">Keys", ">Size", ...(showsHistory ? [">History"] : []), ">Share"],
       rows.map((row) => [
         name(row),
         number(row.keys),
         size(row.bytes),
-        ...(has_history ? [history(row)] : []),
+        ...(showsHistory ? [history(row)] : []),
         percent(row.weight, total),
       ]),
     ),

@@ -143,37 +143,45 @@ class Browser:
         )
 
     async def scan(
-        self, ranges: Sequence[Range], *, keys_only: bool = False, throttled: bool = False
+        self,
+        ranges: Sequence[Range],
+        *,
+        revision: int = 0,
+        keys_only: bool = False,
+        throttled: bool = False,
     ) -> AsyncGenerator[KeyValue, None]:
-        """Yield the keys of `ranges` in order, each page at the then current revision."""
+        """Yield the keys of `ranges` in order. With revision 0, each page is current when read."""
         may_grow = await may_grow_pages(self._client, keys_only=keys_only)
-        get, turn = await self._paced(keys_only=keys_only, throttled=throttled)
+        get, turn = await self._paced(keys_only=keys_only, throttled=throttled, revision=revision)
         for keys in ranges:
             async for page in (await self._pager(get, keys, turn)).pages(may_grow=may_grow):
                 for kv in page.kvs:
                     yield kv
 
-    def _getter(self, *, keys_only: bool) -> Get:
+    def _getter(self, *, keys_only: bool, revision: int = 0) -> Get:
         """Return a `get` that is never older than its first call, with only that through Raft."""
-        revision = 0
+        read = partial(self._client.kv.get, keys_only=keys_only, revision=revision)
+        first_revision = 0
 
         async def get(key: bytes, end: bytes, limit: int) -> RangeResponse:
-            nonlocal revision
-            read = partial(self._client.kv.get, key, end, limit=limit, keys_only=keys_only)
-            if revision and (page := await read(serializable=True)).header.revision >= revision:
-                return page
-            page = await read()
-            revision = revision or page.header.revision
+            nonlocal first_revision
+            if first_revision:
+                with suppress(FutureRevisionError):  # from a member that lags
+                    page = await read(key, end, limit=limit, serializable=True)
+                    if page.header.revision >= first_revision:
+                        return page
+            page = await read(key, end, limit=limit)
+            first_revision = first_revision or page.header.revision
             return page
 
         return get
 
     async def _paced(
-        self, *, keys_only: bool, throttled: bool, keys_min: int = 0
+        self, *, keys_only: bool, throttled: bool, keys_min: int = 0, revision: int = 0
     ) -> tuple[Get, Turn]:
         """Return how one scan reads. All take turns, so several cost no more than one."""
         pause = STOCK_PAUSE if await implementation_of(self._client) == STOCK else KVORUM_PAUSE
-        read, delay_s = self._getter(keys_only=keys_only), 0.0
+        read, delay_s = self._getter(keys_only=keys_only, revision=revision), 0.0
 
         async def get(key: bytes, end: bytes, limit: int) -> RangeResponse:
             nonlocal delay_s

@@ -7,10 +7,11 @@ from contextlib import aclosing, suppress
 
 from kvorum.client import Client
 from kvorum.clock import since_boot_s
-from kvorum.errors import WireError
+from kvorum.errors import CompactedError, WireError
 from kvorum.ops.keys.browse import Browser, intersect
+from kvorum.ops.keys.history_scan import HistoryScan
 from kvorum.ops.keys.pager import Range
-from kvorum.ops.keys.reader import changes, oldest_revision
+from kvorum.ops.keys.reader import oldest_revision
 from kvorum.ops.keys.usage_tree import UsageTree
 from kvorum.proto.ranges import from_key_range
 from kvorum.proto.rpc_pb2 import StatusResponse
@@ -25,6 +26,7 @@ class Measurement:
         total: the number of keys, once they have been counted.
         status: of one member at the time of the scan, for the size of its file.
         wants_history: the scan goes on to the old revisions.
+        has_history: it has counted them. Until then, the tree's figures of them mean nothing.
     """
 
     def __init__(self, prefix: bytes, ranges: list[Range]) -> None:
@@ -32,15 +34,14 @@ class Measurement:
         self.begun_s = since_boot_s()
         self.total: int | None = None
         self.status: StatusResponse | None = None
-        self.has_keys = self.wants_history = False
+        self.has_keys = self.wants_history = self.has_history = False
         self._start = b""
-        self._replayed = dict.fromkeys(ranges, 0)
-        """The last counted revision of each range whose history is unfinished."""
+        self._history: HistoryScan | None = None
         self._lock = asyncio.Lock()
 
     @property
     def is_done(self) -> bool:
-        return self.has_keys and not (self.wants_history and self._replayed)
+        return self.has_keys and (self.has_history or not self.wants_history)
 
     async def run(self, client: Client, browser: Browser, *, throttled: bool) -> None:
         """Continue where the last call was cancelled or failed. Concurrent calls take turns."""
@@ -54,8 +55,12 @@ class Measurement:
                     counting.cancel()
                 await self._read_status(client)
                 self.has_keys = True
-            while not self.is_done:
-                await self._read_history(client, next(iter(self._replayed)))
+            if not self.is_done:
+                try:
+                    await self._read_history(client, browser, throttled)
+                except CompactedError:  # the second attempt has a whole interval of compaction
+                    await self._read_history(client, browser, throttled)
+                self.has_history = True
 
     def _remaining(self) -> list[Range]:
         return intersect(self.ranges, from_key_range(self._start))
@@ -76,16 +81,19 @@ class Measurement:
                 self.tree.add_key(kv.key, len(kv.key) + len(kv.value))
                 self._start = kv.key + b"\0"
 
-    async def _read_history(self, client: Client, keys: Range) -> None:
+    async def _read_history(self, client: Client, browser: Browser, throttled: bool) -> None:
         """Count each version that a write has replaced since the last compaction."""
-        now = (await client.kv.get(keys[0], count_only=True)).header.revision
-        since = max(self._replayed[keys], await oldest_revision(client, keys))
-        async with aclosing(changes(client, keys, since, now, prev_kv=True)) as events:
-            async for event in events:  # those of one revision arrive without a suspension
-                if old := event.prev_kv.key:
-                    self.tree.add_revision(old, len(old) + len(event.prev_kv.value))
-                self._replayed[keys] = event.kv.mod_revision
-        del self._replayed[keys]
+        if self._history is None:
+            keys = self.ranges[0]
+            oldest = await oldest_revision(client, keys)
+            newest = (await client.kv.get(keys[0], count_only=True)).header.revision
+            self._history = HistoryScan(self.tree, self.ranges, oldest, newest)
+        try:
+            await self._history.run(client, browser, throttled=throttled)
+        except CompactedError:
+            self._history = None
+            self.tree.clear_revisions()
+            raise
 
 
 class Measurements:

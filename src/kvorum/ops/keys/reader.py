@@ -119,18 +119,13 @@ async def _has_revision(client: Client, key: bytes, revision: int) -> bool:
 
 
 async def changes(
-    client: Client,
-    keys: Range,
-    since: int,
-    until: int,
-    *,
-    ends_there: bool = False,
-    prev_kv: bool = False,
+    client: Client, keys: Range, since: int, until: int, *, ends_there: bool = False
 ) -> AsyncGenerator[Event, None]:
     """Yield the events of a range in the revisions `(since, until]`, in order.
 
     Pass `ends_there` if one of the keys is known to have changed in the revision `until`. On
-    stock etcd this can be costly: see `replay_cost`.
+    stock etcd this can be costly: see `replay_cost`. The events have no `prev_kv`, because one
+    response would then hold all values of a deleted prefix.
 
     Raises:
         CompactedError: the revisions have been compacted.
@@ -143,7 +138,7 @@ async def changes(
     progress = not ends_there and await _supports_progress(client)
     watched = keys if progress or ends_there else (EVERYTHING_AFTER, EVERYTHING_AFTER)
     heard_s = monotonic()
-    async with client.watch(*watched, start_revision=since + 1, prev_kv=prev_kv) as watcher:
+    async with client.watch(*watched, start_revision=since + 1) as watcher:
         await watcher.wait_created()
         while True:
             try:

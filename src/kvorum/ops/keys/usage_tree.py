@@ -77,6 +77,16 @@ class UsageTree:
             node.usage.revisions += 1
             node.usage.revisions_bytes += size
 
+    def remove_revision(self, key: bytes, size: int) -> None:
+        """Undo an `add_revision`."""
+        for node in self._path(key[:NAME_BYTES_MAX], is_in_order=False):
+            node.usage.revisions -= 1
+            node.usage.revisions_bytes -= size
+
+    def clear_revisions(self) -> None:
+        for node in self.root.walk():
+            node.usage.revisions = node.usage.revisions_bytes = 0
+
     def find(self, prefix: bytes) -> Node | None:
         node: Node | None = self.root
         while node and node.prefix != prefix:
