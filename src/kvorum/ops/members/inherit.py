@@ -29,7 +29,6 @@ SHARED_FLAGS: Final[Sequence[str]] = (
     "grpc-keepalive-min-time",
     "grpc-keepalive-timeout",
     "heartbeat-interval",
-    "host-whitelist",
     "max-concurrent-streams",
     "max-learners",
     "max-request-bytes",
@@ -40,6 +39,8 @@ SHARED_FLAGS: Final[Sequence[str]] = (
 )
 """Flags that should be equal on all members. Any other may be unsafe to copy, and is only named."""
 SHARED_SWITCHES: Final[Sequence[str]] = ("enable-grpc-gateway", "pre-vote", "strict-reconfig-check")
+_WHITELIST: Final = "host-whitelist"
+_URL_HOST: Final = re.compile(r"https?://(\[.+\]|[^:/]+)")
 _FLAG_NAME: Final = re.compile(r"[a-z][a-z0-9-]{3,}")
 """Unlike the options of a Python interpreter."""
 _BOOTSTRAP: Final = re.compile(r"initial-cluster-token|force-new-cluster|discovery.*")
@@ -72,6 +73,26 @@ def inherited_flags(command_lines: Iterable[Sequence[str]]) -> dict[str, str]:
         for name, value in first.items()
         if all(flags.get(name) == value for flags in others)
     }
+
+
+def inherit_whitelist(
+    command_lines: Iterable[Sequence[str]], client_urls: Iterable[str]
+) -> dict[str, str]:
+    """Return `--host-whitelist` with the hosts that all members list, and those of `client_urls`.
+
+    Each member lists its own names, so the lists need not be equal. If a member accepts every host,
+    the flag is left to `find_uncopied`.
+    """
+    values = [flags_of(args).get(_WHITELIST) or "*" for args in command_lines if args]
+    lists = [value.split(",") for value in values]
+    if not lists or any("*" in hosts for hosts in lists):
+        return {}
+    hosts = [host for host in lists[0] if all(host in other for other in lists)]
+    for url in client_urls:
+        if match := _URL_HOST.match(url):
+            host = match[1].strip("[]")
+            hosts += [host, host.lower()]  # members compare exactly, and some clients lower it
+    return {_WHITELIST: ",".join(dict.fromkeys(hosts))} if hosts else {}
 
 
 def find_uncopied(command_lines: Iterable[Sequence[str]], known: Collection[str]) -> list[str]:

@@ -12,7 +12,7 @@ import yaml
 
 from kvorum.ops.cluster_status import MemberView
 from kvorum.ops.deploy.member import MemberSpec, default_client_url
-from kvorum.ops.members.inherit import find_program, inherit_tls, inherited_flags
+from kvorum.ops.members.inherit import find_program, inherit_tls, inherit_whitelist, inherited_flags
 from kvorum.ops.members.plan import NewMember
 from tests.programs import run_program
 
@@ -102,6 +102,22 @@ def test_new_member_inherits_the_shared_flags_that_all_members_agree_on() -> Non
     assert inherited_flags([["etcd", "--pre-vote"], ["etcd", "--pre-vote=true"]]) == {
         "pre-vote": "true"
     }
+
+
+@pytest.mark.parametrize(
+    ("lists", "url", "expected"),
+    [
+        (["lb,a", "lb,a"], "http://c:2379", "lb,a,c"),
+        (["lb,a", "b,lb"], "http://[fd00::3]:2379", "lb,fd00::3"),
+        (["a", "b"], "http://Node:2379", "Node,node"),
+        (["a,c"], "http://c:2379", "a,c"),
+        (["a", "*"], "http://c:2379", None),
+        ([""], "http://c:2379", None),
+    ],
+)
+def test_new_member_whitelists_the_shared_hosts_and_its_own(lists, url, expected) -> None:
+    lines = [["etcd", f"--host-whitelist={hosts}"] for hosts in lists]
+    assert inherit_whitelist([*lines, []], [url]).get("host-whitelist") == expected
 
 
 @pytest.mark.parametrize("count", [1, 3])
