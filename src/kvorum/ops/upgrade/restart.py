@@ -18,8 +18,8 @@ from dataclasses import dataclass
 from functools import partial
 from typing import Final, NoReturn, TypeVar
 
-from kvorum.client.background import race
 from kvorum.errors import ConfigError, WireError
+from kvorum.ops.backup.service.tasks import race
 from kvorum.ops.cluster_status import ClusterView, fetch_cluster_status
 from kvorum.ops.errors import OperationError
 from kvorum.ops.implementation import STOCK
