@@ -131,6 +131,12 @@ async def test_client_that_connects_for_each_request_never_waits(member):
         client.socket.close()
 
 
+async def test_tcp_probes_of_a_load_balancer_use_up_no_window(member):
+    for probe in member.stall(5 * WINDOW_MIN):
+        probe.close()
+    await all_answered(member.ask(WINDOW_MIN))
+
+
 async def test_clients_that_reconnect_at_once_starve_no_waiting_one(member):
     admitted, waiting = await member.queue(10)
     for seed in seeds(20):
