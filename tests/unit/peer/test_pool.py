@@ -466,7 +466,7 @@ async def test_response_for_another_lease_is_an_error():
 
 @pytest.mark.parametrize(
     ("response_times_s", "connections"),
-    [((0.1, 0.12, 0.1), LIMIT), ((0.001, 0.12, 0.1), DIALS_MAX + 1)],
+    [((0.1, 0.12, 0.1), LIMIT), ((0.001, 0.12, 0.1), DIALS_MAX)],
     ids=["long link", "slow leader"],
 )
 async def test_pool_grows_at_once_only_if_the_leader_is_not_slow(
