@@ -121,6 +121,7 @@ LIVE = "A put 200, A full, A segment 9"
 RESTORED = f"{LIVE}, B restore A 205, B new_id, B full, B segment 3"
 WIPED = f"{LIVE}, E put 1, E full"
 TWO = f"{LIVE}, B put 150, B full"
+FORKED = f"{LIVE}, B restore A 205, B put 3, B full"
 CHURNED = f"{LIVE}, A shrink 0, A put 20, X alias A"
 
 # Each case has its steps, and the lineage that is taken, or those that the refusal lists.
@@ -129,6 +130,7 @@ CASES = {
     "one lineage": (f"{LIVE}, A full", "A"),
     "a first restore": (RESTORED, "B"),
     "a second restore from the old lineage": (f"{RESTORED}, C restore A 9, C new_id, C full", "C"),
+    "a second restore with the same ID": (f"{FORKED}, C restore A 210, C full", "C"),
     "a quorum recovery": (f"{LIVE}, A segment 900, B survive A 1000, B shrink 9, B full", "B"),
     "a migration": (f"{LIVE}, B alias A, B put 1, B full, B segment 1", "B"),
     "a successor with the same ID": (f"{LIVE}, B restore A 150, B full, B segment 90", "B"),
@@ -166,6 +168,7 @@ CASES = {
     "a single backup that is ahead": (f"{LIVE}, B put 300, B full, A segment 1", "AB"),
     "a single backup of other data": (f"{TWO}, A segment 1", "AB"),
     "a drill": (f"{LIVE}, B restore A 210, B full, B segment 1, A segment 5", "AB"),
+    "the original after a restored copy": (f"{FORKED}, C alias A, C full", "BC"),
     "one of two starts a lineage": (f"{TWO}, A full, B full, C alias A, C full", "BC"),
     "one of two loses its quorum": (f"{TWO}, A full, X alias A, X put 1, X full cut-off", "ABX"),
     # A cluster that came back empty.
