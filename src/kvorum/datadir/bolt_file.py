@@ -10,7 +10,7 @@ from typing import Final
 from kvorum.datadir.import_etcd import TEMP_PREFIX
 from kvorum.durable import fsync_directory
 from kvorum.errors import ConfigError
-from kvorum.pinned import replace_own
+from kvorum.pinned import name_files, replace_own
 from kvorum.storage.bbolt import write_bolt
 from kvorum.storage.buckets import BUCKETS, Bucket
 from kvorum.storage.files import DatabaseFile, Progress, Row
@@ -52,6 +52,7 @@ def write_temp_bolt(
             file.flush()
             os.fsync(file.fileno())
     except OSError as error:
+        name_files(error)
         path.unlink(missing_ok=True)
         raise ConfigError(
             f"{path} cannot be written: {error}; nothing was changed. About"

@@ -117,3 +117,13 @@ async def test_export_extends_systemd_timeout(
         name, _, value = daemon.recv(100).decode().partition("=")
     assert name == "EXTEND_TIMEOUT_USEC"
     assert int(value) >= 60_000_000
+
+
+async def test_export_that_cannot_create_its_file_logs_the_real_path(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("kvorum.datadir.bolt_file.MIGRATING", "missing/db")
+    events = []
+    async with Member(config_of(tmp_path, leave_format="etcd"), Logger(events.append, Level.WARN)):
+        pass
+    assert f"'{tmp_path}/member/snap/missing/db'" in str(events[-1].fields["error"])
