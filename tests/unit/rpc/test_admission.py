@@ -169,6 +169,7 @@ async def test_waiting_clients_count_against_the_limit_and_time_out(member):
     beyond = member.ask(1)
     await async_wait_until(lambda: member.events.messages)
     assert "connection limit reached" in member.events.messages[0]
+    assert member.events.fields_of(member.events.messages[0])["connections"] == CONNECTIONS_MAX
     member.now_s += WAIT_S_MAX + 1
     for client in waiting:
         assert await is_closed(client.socket)
