@@ -34,11 +34,17 @@ def commands(group: Group, path: tuple[str, ...] = ()) -> Iterator[tuple[tuple[s
 
 
 def test_empty_value_is_a_usage_error_for_every_flag(capfd: pytest.CaptureFixture[str]) -> None:
+    accepted = set()
     for path, command in commands(ROOT):
         for flag in command.flags:
             # --help keeps a command that takes the value from running.
-            assert run([*path, f"--{flag.name}=", "--help"]) == 2, (path, flag.name)
-            assert f"--{flag.name}" in capfd.readouterr().err
+            status = run([*path, f"--{flag.name}=", "--help"])
+            if status == 0:
+                accepted.add((*path, flag.name))
+            else:
+                assert status == 2, (path, flag.name)
+                assert f"--{flag.name}" in capfd.readouterr().err
+    assert accepted == {("defrag", "defrag-rule"), ("defrag", "user")}  # as in etcd-defrag
     assert run(["doctor", "--endpoints=a,,b", "--help"]) == 2
     assert run(["doctor", "--output=xml", "--help"]) == 2
     assert run_program(ETCDCTL, ["get", "--user=", "--write-out=", "--help"]) == 0
