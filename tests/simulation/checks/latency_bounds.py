@@ -21,6 +21,8 @@ WAKE_UPS = 200
 """Each waits for a CPU. A put through a follower takes about 20."""
 COMPACTED_ROW_STEPS = 8
 """To drop a row from the key index, and to delete it."""
+PACKED_ROW_STEPS = 16
+"""To pack the pages around it. The committer does that, but under the same GIL."""
 ROTATION_FSYNCS = 6
 """Those of a Raft snapshot, a new WAL segment and a purge, which a write may queue behind."""
 
@@ -74,8 +76,8 @@ class LatencyBounds:
 
     def compaction_delay_s(self) -> float:
         """Two batches of a compaction: the one in progress, and one that starts during an fsync."""
-        rows = 2 * self._settings.options["compaction_batch_limit"]
-        return rows * COMPACTED_ROW_STEPS * self._settings.step_s
+        rows = 2 * min(STEP_ROWS_MIN, self._settings.options["compaction_batch_limit"])
+        return rows * (COMPACTED_ROW_STEPS + PACKED_ROW_STEPS) * self._settings.step_s
 
     def catch_up_s(self, rows: int, watchers: int) -> float:
         """A few passes over the history, however many watchers resume from wherever."""
