@@ -39,6 +39,7 @@ IN_THEIR_SITUATION = {
     "etcdctl downgrade cancel",
     "etcdctl downgrade enable 1",
     "etcdctl member promote 1",
+    "etcdctl member update 1 --peer-urls=1",
     "etcdutl migrate --data-dir=DIR --format=etcd",
     "kvorum defrag --cluster --auto-disalarm",
     "kvorum local-cluster --dir=1 stop",  # tests/test_up.py
@@ -48,6 +49,7 @@ IN_THEIR_SITUATION = {
     "kvorum pki show https://HOST:PORT",
     "kvorum recover-quorum",
     "kvorum recover-quorum --data-dir=DIR",
+    "kvorum recover-quorum --data-dir=DIR --dry-run",
     "kvorum upgrade run --local --image=IMAGE",  # test_pod_images.py
 }
 """Advice that needs more than one healthy member, and has its own test."""
