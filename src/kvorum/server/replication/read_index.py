@@ -148,10 +148,10 @@ class Reads:
     def respond_at(self, index: int, read: _Read) -> None:
         """Serve a read once `index` has been applied."""
         waits_for_disk = self._node.is_stalled and not isinstance(read, _CatchUp)
-        if self._applied.index < index or waits_for_disk:
-            self._behind.append((index, read))
-        else:
+        if self._applied.index >= index and not waits_for_disk:
             self._respond(read)
+        elif not read.future.done():  # after an outage, the index can come long after the timeout
+            self._behind.append((index, read))
 
     def expire(self, now_s: float) -> None:
         """Time out the reads that have waited too long."""
