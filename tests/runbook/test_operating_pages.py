@@ -21,7 +21,7 @@ from tests.runbook.commands import DOCS, shell_blocks
 from tests.runbook.manual_operator import Operator
 from tests.runbook.ops_cli import DEADLINE_S, answer_of
 from tests.servers import free_port, start_server
-from tests.test_up import read_welcome, run_up
+from tests.repo.test_make_up import read_welcome, run_up
 from tests.waiting import wait_until
 
 QUOTA_BYTES = 4 << 20

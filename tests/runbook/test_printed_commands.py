@@ -42,7 +42,7 @@ IN_THEIR_SITUATION = {
     "etcdctl member update 1 --peer-urls=1",
     "etcdutl migrate --data-dir=DIR --format=etcd",
     "kvorum defrag --cluster --auto-disalarm",
-    "kvorum local-cluster --dir=1 stop",  # tests/test_up.py
+    "kvorum local-cluster --dir=1 stop",  # tests/repo/test_make_up.py
     "kvorum member replace OLD",
     "kvorum member replace OLD --name=NEW --peer-url=URL",
     "kvorum member remove MEMBER",

@@ -1,4 +1,4 @@
-"""Errors of `kvorum local-cluster`. tests/test_up.py runs a cluster."""
+"""Errors of `kvorum local-cluster`. tests/repo/test_make_up.py runs a cluster."""
 
 from __future__ import annotations
 

@@ -8,7 +8,7 @@ from kvorum.config.flags import FLAGS
 from kvorum.config.gates import GATES
 from tests.programs import run_python
 
-ROOT = Path(__file__).parents[1]
+ROOT = Path(__file__).parents[2]
 PAGE = ROOT / "docs" / "configuration.md"
 
 

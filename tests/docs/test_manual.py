@@ -12,7 +12,7 @@ from tests.cases import for_each
 from tests.runbook import manual_operator
 from tests.runbook.transcript import DOCS, PROCEDURE_PAGES, matches, steps_of
 
-TESTS = Path(__file__).parent
+TESTS = Path(__file__).parents[1]
 PARAGRAPH_WORDS_MAX = 80
 SHAPE = ("**When:**", "**It worked if**", "**If it did not:**")
 

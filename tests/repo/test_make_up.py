@@ -24,7 +24,7 @@ pytestmark = pytest.mark.integration
 
 KVORUM = (sys.executable, "-m", "kvorum.cli.kvorum", "local-cluster")
 END_S_MAX = 60
-ROOT = Path(__file__).parents[1]
+ROOT = Path(__file__).parents[2]
 
 
 @contextlib.contextmanager

@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-ROOT = Path(__file__).parents[1]
+ROOT = Path(__file__).parents[2]
 _COMMAND = "from importlinter.cli import lint_imports_command; lint_imports_command()"
 
 

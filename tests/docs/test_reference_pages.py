@@ -11,7 +11,7 @@ import pytest
 
 from tests.programs import run_program
 
-ROOT = Path(__file__).parents[1]
+ROOT = Path(__file__).parents[2]
 TOOL = "tools/gen_references.py"
 PAGES = ("docs/commands.md", "docs/metrics.md")
 

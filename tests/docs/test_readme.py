@@ -11,7 +11,7 @@ from tests.cases import for_each
 from tests.programs import run_python
 from tests.servers import start_server
 
-ROOT = Path(__file__).parents[1]
+ROOT = Path(__file__).parents[2]
 PAGES = [ROOT / "README.md", ROOT / "CONTRIBUTING.md", *sorted((ROOT / "docs").rglob("*.md"))]
 INTERNALS = sorted((ROOT / "docs" / "internals").glob("*.md"))
 

@@ -31,7 +31,7 @@ def test_forgotten_await(): asyncio.run(forgetful())
 
 @pytest.mark.slow
 def test_dropped_socket_file_or_coroutine_fails_only_its_own_test(pytester, monkeypatch):
-    monkeypatch.setenv("PYTHONPATH", str(Path(__file__).parents[1]))
+    monkeypatch.setenv("PYTHONPATH", str(Path(__file__).parents[2]))
     pytester.makepyfile(TESTS)
     plugins = "--disable-plugin-autoload", "-ptests.leaks", "-ptests.costs"
     output = str(pytester.runpytest_subprocess(*plugins, "-Werror", "--costs=2").stdout)

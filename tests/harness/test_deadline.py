@@ -42,7 +42,7 @@ def run(folder: Path, source: str) -> subprocess.CompletedProcess[str]:
     (folder / "pytest.ini").touch()
     (folder / "test_one.py").write_text(f"{PRELUDE}\n{source}\ndef test_next(): assert True\n")
     inherited = {key: value for key, value in os.environ.items() if not key.startswith("PYTEST_")}
-    root = Path(__file__).parents[1]
+    root = Path(__file__).parents[2]
     return subprocess.run(
         [sys.executable, "-m", "pytest", "-ptests.deadline", "--deadline=1"],
         cwd=folder,

@@ -15,7 +15,7 @@ import pytest
 
 from tests import source
 
-ROOT = Path(__file__).parents[1]
+ROOT = Path(__file__).parents[2]
 SOURCE = ROOT / "src" / "kvorum"
 FILE_LINES_MAX = 600
 FUNCTION_LINES_MAX = 70

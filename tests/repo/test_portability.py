@@ -13,7 +13,7 @@ from packaging.requirements import Requirement
 from tests.programs import run_python
 from tests.servers import start_server
 
-PYPROJECT = Path(__file__).parents[1] / "pyproject.toml"
+PYPROJECT = Path(__file__).parents[2] / "pyproject.toml"
 SERVER_PACKAGES = {
     "bcrypt": "bcrypt",
     "google-crc32c": "google_crc32c",

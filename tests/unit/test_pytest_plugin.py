@@ -19,7 +19,7 @@ from tests.waiting import wait_until
 pytest_plugins = ["pytester"]
 pytestmark = pytest.mark.integration
 
-ROOT = Path(__file__).parents[1]
+ROOT = Path(__file__).parents[2]
 PAGE = "\n".join(re.findall(r"```python\n(.*?)```", (ROOT / "docs/testing.md").read_text(), re.S))
 
 ISOLATION = """
