@@ -140,6 +140,7 @@ CASES = {
     "a successor after an empty start": (f"{WIPED}, B restore A 210, B full", "B"),
     "a successor of the small cluster": (f"{WIPED}, B restore E 2, B full", "B"),
     "the directory is put back": (f"{WIPED}, E segment 1, B alias A, B full", "B"),
+    "the cluster outlives an empty backup": (f"{LIVE}, E full, A segment 1", "A"),
     "a new cluster of over half the size": (TWO, "B"),
     # Backups without a quorum, and those that could not verify continuity.
     "a stale member": (f"{LIVE}, X survive A 5, X full cut-off, A segment 1", "A"),
@@ -163,6 +164,11 @@ CASES = {
         f"{WIPED}, B alias A, B full, F alias E, F full, C alias A, C full",
         "CF",
     ),
+    "turns of an idle cluster": (
+        "B put 5, B full, A put 200, A shrink 0, A put 20, A full, B full",
+        "AB",
+    ),
+    "turns of an empty cluster": (f"{LIVE}, E full, A full, E full", "AE"),
     "segments of both": (f"{TWO}, B segment 1, A segment 1", "AB"),
     "segments of the lower one": (f"{LIVE}, B put 300, B full, B segment 1, A segment 1", "AB"),
     "a single backup that is ahead": (f"{LIVE}, B put 300, B full, A segment 1", "AB"),
