@@ -29,6 +29,7 @@ _USER_TIMEOUT = socket.IPPROTO_TCP, socket.TCP_USER_TIMEOUT
 _KEEP_IDLE = socket.IPPROTO_TCP, socket.TCP_KEEPIDLE
 _KEEP_INTERVAL = socket.IPPROTO_TCP, socket.TCP_KEEPINTVL
 _KEEP_COUNT = socket.IPPROTO_TCP, socket.TCP_KEEPCNT
+_ESTABLISHED, _CLOSE_WAIT = b"\x01", b"\x08"
 
 WINDOW_FULL = situation("a TCP window is full")
 TIMED_OUT = situation("a TCP connection times out")
@@ -133,6 +134,10 @@ class Socket(_Descriptor):
         if not self.is_readable:
             raise BlockingIOError
         return b"".join(self.received)[:size]
+
+    def getsockopt(self, level: int, name: int, size: int) -> bytes:
+        assert (level, name, size) == (socket.IPPROTO_TCP, socket.TCP_INFO, 1)
+        return _CLOSE_WAIT if self.has_ended or self.error else _ESTABLISHED
 
     def shutdown(self) -> None:
         if not self._has_sent_end and self.error is None:

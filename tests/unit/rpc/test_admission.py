@@ -33,6 +33,7 @@ class Member:
 
     now_s = cpu_s = 0.0
     is_behind = True
+    executed = 0
 
     async def start(self, has_tls):
         self.port, self.sockets = bind("127.0.0.1", 0), []
@@ -41,7 +42,7 @@ class Member:
         secured = {self.port: Secured(None, allows_plain=True)} if has_tls else {}
         self.listener = Listener(
             [self.port],
-            answer,
+            self.answer,
             None,
             config=Config(),
             acceptor=self.acceptor,
@@ -49,6 +50,10 @@ class Member:
             log=log,
         )
         await self.listener.start()
+
+    async def answer(self, request):
+        self.executed += 1
+        return await answer(request)
 
     def ask(self, count):
         clients = [Client(self.port) for _ in range(count)]
@@ -195,3 +200,26 @@ async def test_stop_closes_the_silent_and_the_waiting(member):
     await member.listener.stop()
     for client in (*silent, *(one.socket for one in waiting)):
         assert await is_closed(client)
+
+
+@pytest.mark.parametrize("is_newest", [True, False], ids=["next window", "passed place"])
+async def test_request_of_a_client_that_gave_up_waiting_is_not_executed(member, is_newest):
+    admitted, waiting = await member.queue(3 * WINDOW_MIN)
+    staying = waiting.pop(0 if is_newest else -1)
+    for client in waiting:
+        client.socket.close()
+    if is_newest:
+        member.now_s += OVERDUE_S + 0.1
+    else:
+        member.now_s += OVERDUE_S - 0.1
+        admitted[0].socket.close()
+    assert await staying.is_answered()
+    assert member.executed == WINDOW_MIN + 1
+
+
+async def test_client_that_closes_its_side_after_the_request_is_served_after_a_short_wait(member):
+    _, waiting = await member.queue(3)
+    for client in waiting:
+        client.socket.shutdown(socket.SHUT_WR)
+    member.is_behind = False
+    await all_answered(waiting)
