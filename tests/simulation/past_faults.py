@@ -147,7 +147,7 @@ PAST_FAULTS = {
     # A response that a denied read would have shared is never released, and pins have no time
     # limit. The set stands for the reference cycle that kept a finalizer from running.
     "denied-read-blocks-compaction": [
-        (_LONG_READS, "self._slots = 0", "self._slots, self._denied = 0, set()"),
+        (_LONG_READS, "self._read_count = 0", "self._read_count, self._denied = 0, set()"),
         (
             _LONG_READS,
             "future.set_exception(error.with_traceback(None))",

@@ -45,6 +45,6 @@ class PeerNetwork:
         self.queries = peer_requests(config, security, member_id, cluster_id)
         self.transport: PeerTransport
 
-    def connect(self, port: RaftHandler) -> PeerTransport:
-        self.transport = PeerTransport(port, self._options, self._log)
+    def connect(self, node: RaftHandler) -> PeerTransport:
+        self.transport = PeerTransport(node, self._options, self._log)
         return self.transport

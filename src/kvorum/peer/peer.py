@@ -42,19 +42,19 @@ class Remote:
         self,
         member_id: int,
         urls: Sequence[str],
-        port: RaftHandler,
+        node: RaftHandler,
         options: PeerOptions,
         log: Logger,
     ) -> None:
         self.id = member_id
         self.urls = UrlPicker(urls)
         self.failures = 0
-        self.snapshots = SnapshotSender(member_id, self.urls, port, options, log)
-        self._port = port
+        self.snapshots = SnapshotSender(member_id, self.urls, node, options, log)
+        self._node = node
         self._options = options
         self._log = log
         self.pipeline = Pipeline(
-            self.urls, options, removed=port.removed_from_cluster, done=self._posted
+            self.urls, options, removed=node.removed_from_cluster, done=self._posted
         )
 
     def send(self, message: Message) -> None:
@@ -63,7 +63,7 @@ class Remote:
             self.snapshots.send(message)
         elif not self._take(message):
             self.failures += 1
-            self._port.report_unreachable(self.id)
+            self._node.report_unreachable(self.id)
 
     def update(self, urls: Sequence[str]) -> None:
         self.urls.urls = tuple(urls)
@@ -79,7 +79,7 @@ class Remote:
         """Handle the result of a POST."""
         if error is not None:
             self.failures += 1
-            self._port.report_unreachable(self.id)
+            self._node.report_unreachable(self.id)
 
 
 class Peer(Remote):
@@ -89,11 +89,11 @@ class Peer(Remote):
         self,
         member_id: int,
         urls: Sequence[str],
-        port: RaftHandler,
+        node: RaftHandler,
         options: PeerOptions,
         log: Logger,
     ) -> None:
-        super().__init__(member_id, urls, port, options, log)
+        super().__init__(member_id, urls, node, options, log)
         # Results are ignored: the main loop detects failures by its own messages.
         self.bypass = Pipeline(
             self.urls, replace(options, limits=ONE_AT_A_TIME), removed=_ignore, done=_ignore
@@ -111,7 +111,7 @@ class Peer(Remote):
                 self.urls,
                 options,
                 process=self._process,
-                removed=port.removed_from_cluster,
+                removed=node.removed_from_cluster,
                 changed=self._streams_changed,
                 log=log,
             )
@@ -170,7 +170,7 @@ class Peer(Remote):
 
     def _process(self, message: Message) -> None:
         try:
-            self._port.process(message)
+            self._node.process(message)
         except (RemovedSenderError, WrongTargetError, KvorumError) as error:
             if message.type not in self._logged_ignored:
                 self._logged_ignored.add(message.type)  # a peer may send thousands a second
@@ -191,7 +191,7 @@ class Peer(Remote):
         if self.active_since is not None:
             self.active_since = None
             self.disconnects += 1
-            self._port.report_disconnected(self.id)
+            self._node.report_disconnected(self.id)
             self._log.warn(
                 "peer became inactive (message send to peer failed)",
                 peer_id=f"{self.id:x}",

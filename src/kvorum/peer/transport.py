@@ -18,9 +18,9 @@ class PeerTransport:
     It never blocks: a message that cannot be sent is dropped, and reported to Raft.
     """
 
-    def __init__(self, port: RaftHandler, options: PeerOptions, log: Logger) -> None:
+    def __init__(self, node: RaftHandler, options: PeerOptions, log: Logger) -> None:
         self.options = options
-        self._port = port
+        self._node = node
         self._log = log
         self._peers: dict[int, Peer] = {}
         self._remotes: dict[int, Remote] = {}
@@ -60,7 +60,7 @@ class PeerTransport:
         if remote is not None:
             remote.stop()
         self._log.info("started remote peer", remote_peer_id=f"{member_id:x}")
-        self._peers[member_id] = Peer(member_id, urls, self._port, self.options, self._log)
+        self._peers[member_id] = Peer(member_id, urls, self._node, self.options, self._log)
         self._log.info(
             "added remote peer",
             local_member_id=f"{self.options.member_id:x}",
@@ -73,7 +73,7 @@ class PeerTransport:
         if member_id == self.options.member_id or known or not self._is_open:
             return
         if len(self._remotes) < self.options.limits.remotes_max:
-            self._remotes[member_id] = Remote(member_id, urls, self._port, self.options, self._log)
+            self._remotes[member_id] = Remote(member_id, urls, self._node, self.options, self._log)
 
     def update_peer(self, member_id: int, urls: Sequence[str]) -> None:
         peer = self._peers.get(member_id)

@@ -1,0 +1,1 @@
+"""etcd's protobuf messages, versions and key ranges."""

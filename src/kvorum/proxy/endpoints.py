@@ -90,7 +90,7 @@ class ProxyEndpoints:
     def _values(self) -> Values:
         watches, cache = self._watches, self._cache
         return {
-            **reload_metrics(state for server in self._servers for state in server.reloads()),
+            **reload_metrics(state for server in self._servers for state in server.reload_states()),
             "etcd_grpc_proxy_cache_hits_total": cache.hits,
             "etcd_grpc_proxy_cache_keys_total": len(cache),
             "etcd_grpc_proxy_cache_misses_total": cache.misses,

@@ -1,0 +1,1 @@
+"""The listeners, and what they serve: gRPC, the JSON gateway and the HTTP endpoints."""

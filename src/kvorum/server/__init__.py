@@ -1,0 +1,1 @@
+"""One member: replication, the apply loop, maintenance, and the API that `rpc` and `peer` call."""

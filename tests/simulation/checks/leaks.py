@@ -30,7 +30,7 @@ def held(member: Machine) -> dict[str, object]:
         "compactions": len(state.store.compactions),
         "bytes of long reads": (long.held_bytes, long._starting_bytes, long._unfinished_bytes),
         "unsent responses": (len(long._unsent._shared), len(long._unsent.bytes_by_payer)),
-        "long reads": (len(long._jobs), long._slots, len(long._joinable), len(long._placed)),
+        "long reads": (len(long._jobs), long._read_count, len(long._joinable), len(long._in_slots)),
         "reads": (len(reads._waiting), len(reads._behind), len(node.read_rounds.queued)),
         "proposals": (len(server.proposals.pending), len(node._queue.batch)),
         "backlog of proposals": (len(node._queue.backlog),),

@@ -113,8 +113,8 @@ class _Transport(NoPeers):
         self._cluster = cluster
         self._since_s = monotonic_s()
 
-    def connect(self, port: RaftHandler) -> _Transport:
-        self._port = port
+    def connect(self, node: RaftHandler) -> _Transport:
+        self._node = node
         return self
 
     def active_since(self, member_id: int) -> float | None:
@@ -136,17 +136,17 @@ class _Transport(NoPeers):
 
     async def _send_snapshot(self, message: Message) -> None:
         try:
-            with self._port.retaining_log(message.snapshot.metadata.index):
+            with self._node.retaining_log(message.snapshot.metadata.index):
                 await self._transfer(message)
         except (PeerError, KvorumError):
-            self._port.report_snapshot(message.to, ok=False)
+            self._node.report_snapshot(message.to, ok=False)
         else:
-            self._port.report_snapshot(message.to, ok=True)
+            self._node.report_snapshot(message.to, ok=True)
 
     async def _transfer(self, message: Message) -> None:
         cluster = self._cluster
         path = cluster.directory / f"download-{id(message)}"
-        async with self._port.snapshot_bytes(message, lmdb=True) as database:
+        async with self._node.snapshot_bytes(message, lmdb=True) as database:
             path.write_bytes(b"".join([chunk async for chunk in database]))
             sent = database.message
             cluster.snapshots.append(

@@ -99,7 +99,7 @@ def test_verdicts_follow_the_files_through_random_changes(
             is_trusted = state["ca"] in {name, "ab"} and state["crl"] in {name, "ab"}
             assert (ours.error is None) == is_trusted, (state, name)
             fails = {file: state[file] not in {"a", "b", "ab", "own"} for file in state}
-            assert [failed for _, failed in side.reloads()] == [
+            assert [failed for _, failed in side.reload_states()] == [
                 fails["key"] or fails["ca"],
                 fails["ca"],
                 fails["crl"],

@@ -67,7 +67,7 @@ class Leadership:
         options: ServerOptions,
         cluster: Cluster,
         connectivity: Connectivity,
-        port: LeadershipNode,
+        node: LeadershipNode,
         *,
         ended: Callable[[], bool],
         log: Logger,
@@ -76,7 +76,7 @@ class Leadership:
         self._options = options
         self._cluster = cluster
         self._connectivity = connectivity
-        self._port = port
+        self._node = node
         self._ended = ended
         self._log = log
         self._leader_id = 0
@@ -92,7 +92,7 @@ class Leadership:
 
         Source: raft (node.run), whose log lines operators search for.
         """
-        before, leader_id = self._leader_id, self._port.leader_id()
+        before, leader_id = self._leader_id, self._node.leader_id()
         if leader_id == before:
             return
         self._leader_id = leader_id
@@ -107,7 +107,7 @@ class Leadership:
 
     def count_leaderless(self) -> None:
         """Count an election timeout, if there is no leader."""
-        if self._port.leader_id():
+        if self._node.leader_id():
             self._leaderless = 0
             return
         self._leaderless += 1
@@ -121,7 +121,7 @@ class Leadership:
         elected_s, window_s = self._elected_s, 2 * self._options.election_timeout_s
         if elected_s - window_s < started_s < elected_s:
             return TimeoutLeaderFailError()
-        leader_id = self._port.leader_id()
+        leader_id = self._node.leader_id()
         connectivity = self._connectivity
         if leader_id == self._own_id:
             connected = connectivity.has_quorum_since(self._cluster.voters(), started_s)
@@ -139,7 +139,7 @@ class Leadership:
             BadLeaderTransfereeError: the target is not a voter.
             StatusError: the transfer timed out.
         """
-        if self._port.leader_id() != self._own_id:
+        if self._node.leader_id() != self._own_id:
             raise NotLeaderError
         member = self._cluster.member(target_id)
         if member is None or member.is_learner:
@@ -149,7 +149,7 @@ class Leadership:
 
     async def transfer_on_shutdown(self) -> None:
         """Before shutdown, transfer leadership, if this member has it."""
-        if self._port.leader_id() != self._own_id:
+        if self._node.leader_id() != self._own_id:
             return
         transferee = self._choose_transferee()
         if transferee is not None and not await self._transfer(transferee.id):
@@ -162,7 +162,7 @@ class Leadership:
     def transfer_on_stall(self, waited_s: float) -> None:
         """Start a transfer, because this leader's disk has been stalled for `waited_s`."""
         transferee = self._choose_transferee()
-        if transferee is None or self._port.is_transferring():
+        if transferee is None or self._node.is_transferring():
             return
         self._log.warn(
             "WAL writes are stalled; transferring leadership",
@@ -170,14 +170,14 @@ class Leadership:
             local_member_id=hex_id(self._own_id),
             transferee_member_id=hex_id(transferee.id),
         )
-        self._port.transfer_leader(transferee.id)
+        self._node.transfer_leader(transferee.id)
 
     def _choose_transferee(self) -> Member | None:
         """Return the longest-connected of the voters that have stored the most entries.
 
         Stock goes by the connection alone, but a member whose disk is stalled stays connected.
         """
-        matched = self._port.matched()
+        matched = self._node.matched()
         peers = [
             member
             for member in self._cluster.voters()
@@ -202,8 +202,8 @@ class Leadership:
         )
         started_s = monotonic_s()
         voters = (member.id for member in self._cluster.voters())
-        self._port.transfer_leader(target_id, set(filter(self._connectivity.is_reachable, voters)))
-        while self._port.leader_id() != target_id and not self._ended():
+        self._node.transfer_leader(target_id, set(filter(self._connectivity.is_reachable, voters)))
+        while self._node.leader_id() != target_id and not self._ended():
             late = monotonic_s() - started_s > self._options.request_timeout_s
             if late or not self._connectivity.is_reachable(target_id):
                 return False  # it may be shutting down too

@@ -91,7 +91,7 @@ class Reconfiguration:
         own_id: int,
         cluster: Cluster,
         connectivity: Connectivity,
-        port: ReconfigurationNode,
+        node: ReconfigurationNode,
         *,
         strict: bool,
         version: Version,
@@ -102,7 +102,7 @@ class Reconfiguration:
         self._own_id = own_id
         self._cluster = cluster
         self._connectivity = connectivity
-        self._port = port
+        self._node = node
         self._strict = strict
         self._version = version
         self._timeout_s = timeout_s
@@ -177,7 +177,7 @@ class Reconfiguration:
         await self._change(lambda request_id: promote_change(request_id, member_id))
 
     def _is_in_sync(self, member_id: int) -> bool:
-        matched = self._port.matched()
+        matched = self._node.matched()
         # Not the leader's own index: one that has removed itself has none.
         return matched.get(member_id, 0) * 100 >= max(matched.values()) * READY_PERCENT
 
@@ -232,7 +232,7 @@ class Reconfiguration:
             )
 
     async def _change(self, make: Callable[[int], ConfChange]) -> None:
-        change = make(self._port.next_id())
+        change = make(self._node.next_id())
         CONF_CHANGES.get(change.type, BASELINE).require(self._cluster.usable_version(self._version))
         future = asyncio.get_running_loop().create_future()
         self._waiting[change.id] = future
@@ -258,7 +258,7 @@ class Reconfiguration:
         """Propose, retrying while there is no leader, until the member stops."""
         while not ended.done():
             try:
-                self._port.propose_conf_change(change)
+                self._node.propose_conf_change(change)
             except ProposalDroppedError:
                 await asyncio.wait((ended,), timeout=RETRY_S)
             else:

@@ -1,24 +1,26 @@
 """Long reads: they run in the steps of `time_budget`, within a budget of memory.
 
+The manual calls them "large reads".
+
 Reading 400,000 keys takes a second of CPU time. Done at once, it would block all requests and cost
 the member its leadership. So a read that is not answered inline runs in steps (`mvcc.long_reads`),
 in its connection's share of the time. The reads of a connection take turns.
 
-**Places.** The size of a read is not estimated, because an estimate can be far too low. Every read
+**Slots.** The size of a read is not estimated, because an estimate can be far too low. Every read
 starts at once, so a short one never waits for the end of a long one. But a hundred large lists that
 all advance would fill the memory with half-built responses. So only a few reads may grow large:
-those with a *place*. The others may hold `STARTING_BYTES_MAX` together. Beyond that, the largest of
-them needs a place. If none is free, it drops what it has read, and queues for one.
+those with a *slot*. The others may hold `STARTING_BYTES_MAX` together. Beyond that, the largest of
+them needs a slot. If none is free, it drops what it has read, and queues for one.
 
     STARTING ──▶ done ──▶ response, held until its receiver releases it
        │ largest     ▲
        ▼             │
-    QUEUED ──────▶ PLACED
+    QUEUED ──────▶ IN_SLOT
 
 **Memory.** All reads and their unreleased responses share `bytes_max`. Responses that take half of
 it shrink to their row keys (`unsent`), and those of one connection get no more than half. When the
-memory runs out all the same, only the oldest placed read continues. It waits only for memory that
-sending will free, never for an unfinished read, so reads cannot deadlock and one response may
+memory runs out all the same, only the oldest read in a slot continues. It waits only for memory
+that sending will free, never for an unfinished read, so reads cannot deadlock and one response may
 exceed the budget. Small reads continue too: they wait only for their own connection's responses.
 
 **Coalescing.** A read shares the response of an equal one that has not begun. After a restart of
@@ -50,16 +52,16 @@ from kvorum.server.scheduling.unsent import UnsentResponses
 BYTES_MAX: Final = 512 * 1024 * 1024
 STARTING_BYTES_MAX: Final = 32 * 1024 * 1024
 SMALL_BYTES_MAX: Final = 8 * 1024 * 1024
-"""While the budget is full, a larger read needs a place. An inline read may have as much."""
+"""While the budget is full, a larger read needs a slot. An inline read may have as much."""
 ALLOWANCE_BYTES: Final = 1024 * 1024
 """While the budget is full, a connection's small reads wait once their responses hold this."""
-PLACES: Final = 4
-PLACES_PER_CLIENT: Final = 2
+SLOTS: Final = 4
+SLOTS_PER_CLIENT: Final = 2
 STEP_WORK: Final = 1024
 """The work (`mvcc.work`) after which a step ends. A list of 200 keys takes one."""
 READS_MAX: Final = 100_000
-"""Unfinished reads of all clients. Each `SLOT_BYTES` of a request count as one more."""
-SLOT_BYTES: Final = 1024
+"""Unfinished reads of all clients. Each `REQUEST_BYTES_PER_READ` of a request count as one more."""
+REQUEST_BYTES_PER_READ: Final = 1024
 WAIT_S_MAX: Final = 60.0
 MESSAGE_BYTES_MAX: Final = 2**31 - 1
 """The largest response, as in stock."""
@@ -130,7 +132,7 @@ async def await_response(response: Any, *, streamed: bool = False) -> bytes | Lo
 class _Stage(Enum):
     STARTING = auto()
     QUEUED = auto()
-    PLACED = auto()
+    IN_SLOT = auto()
 
 
 _Lane = tuple[Hashable, _Stage]
@@ -147,10 +149,10 @@ class _Job:
         "held_bytes",
         "moved_s",
         "name",
-        "place",
         "read",
         "reloads",
         "requested_s",
+        "slot",
         "stage",
         "steps",
         "waiters",
@@ -163,8 +165,8 @@ class _Job:
         self.clients: dict[Hashable, None] = {}
         """The clients that wait for it. It is in a lane of each, and advances in their turns."""
         self.stage = _Stage.STARTING
-        self.place: _Lane | None = None
-        """The lane whose place it takes, once it has one."""
+        self.slot: _Lane | None = None
+        """The lane whose slot it takes, once it has one."""
         self.requested_s = self.moved_s = monotonic_s()
         self.head = b""
         self.steps: Steps | None = None
@@ -199,7 +201,7 @@ class LongReads:
         self._dropped = dropped
         self._jobs: OrderedDict[_Job, None] = OrderedDict()
         """All of them, by the time of their last step."""
-        self._slots = 0
+        self._read_count = 0
         self._joinable: dict[bytes, _Job] = {}
         """Those that have not begun, by name."""
         self._lanes: dict[_Stage, dict[Hashable, OrderedDict[_Job, None]]] = {
@@ -209,10 +211,10 @@ class LongReads:
         """The lanes that have a step in the time budget."""
         self._paused: dict[_Lane, None] = {}
         """The lanes that wait for memory."""
-        self._placed: list[_Job] = []
+        self._in_slots: list[_Job] = []
         """Oldest first."""
         self._starting: dict[_Job, None] = {}
-        """The jobs without a place that hold memory."""
+        """The jobs without a slot that hold memory."""
         self._starting_bytes = 0
         self._unfinished_bytes = 0
         self._unsent = UnsentResponses(bytes_max // 2)
@@ -232,11 +234,11 @@ class LongReads:
         """See `LongRead.start`."""
         kind = type(read.request).__name__.encode()
         name = b"%d%b%b" % (read.streamed, kind, read.request.SerializeToString())
-        while name not in self._joinable and self._slots >= READS_MAX:
+        while name not in self._joinable and self._read_count >= READS_MAX:
             self._evict(read.client)
         future: asyncio.Future[LongResponse] = asyncio.get_running_loop().create_future()
         self._join(name, future, read)
-        self._grant_places()
+        self._grant_slots()
         return future
 
     def expire(self, now_s: float) -> None:
@@ -256,7 +258,7 @@ class LongReads:
         if job is None:
             job = self._joinable[name] = _Job(read, name)
             self._jobs[job] = None
-            self._slots += 1 + len(name) // SLOT_BYTES
+            self._read_count += 1 + len(name) // REQUEST_BYTES_PER_READ
         job.waiters[future] = read
         future.add_done_callback(partial(self._left, job))
         job.clients[read.client] = None
@@ -291,11 +293,11 @@ class LongReads:
         self._discard_progress(job)
         self._leave_lanes(job)
         del self._jobs[job]
-        self._slots -= 1 + len(job.name) // SLOT_BYTES
+        self._read_count -= 1 + len(job.name) // REQUEST_BYTES_PER_READ
         if self._joinable.get(job.name) is job:
             del self._joinable[job.name]
-        if job.stage is _Stage.PLACED:
-            self._placed.remove(job)
+        if job.stage is _Stage.IN_SLOT:
+            self._in_slots.remove(job)
         waiting, job.waiters = job.waiting(), {}
         return waiting
 
@@ -321,7 +323,7 @@ class LongReads:
             raise LongReadRefusedError
         self._refuse(next(reversed(longest)))
 
-    # Memory and places.
+    # Memory and slots.
 
     def _is_full(self) -> bool:
         return self.held_bytes >= self._bytes_max
@@ -332,7 +334,7 @@ class LongReads:
     def _grow(self, job: _Job, size: int) -> None:
         job.held_bytes += size
         self._unfinished_bytes += size
-        if job.place is None:
+        if job.slot is None:
             self._starting_bytes += size
             if job.held_bytes:
                 self._starting[job] = None
@@ -352,7 +354,7 @@ class LongReads:
         if not self._is_full():
             return True
         # Unfinished reads free nothing while they wait, so only responses may block the oldest.
-        return job is self._placed[0] and self._unsent.held_bytes < self._bytes_max
+        return job is self._in_slots[0] and self._unsent.held_bytes < self._bytes_max
 
     def _may_respond(self, lane: _Lane) -> bool:
         """Return whether the unsent responses of a lane leave it room for another."""
@@ -361,14 +363,14 @@ class LongReads:
             bytes_max = min(bytes_max, ALLOWANCE_BYTES)
         return self._unsent.bytes_by_payer[lane] < bytes_max
 
-    def _grant_places(self) -> None:
-        """Give the free places to queued reads, round-robin by client."""
+    def _grant_slots(self) -> None:
+        """Give the free slots to queued reads, round-robin by client."""
         queued = self._lanes[_Stage.QUEUED]
-        while queued and len(self._placed) < PLACES and not self._is_full():
+        while queued and len(self._in_slots) < SLOTS and not self._is_full():
             for client in queued:
-                lane = (client, _Stage.PLACED)
-                places = sum(placed.place == lane for placed in self._placed)
-                if places < PLACES_PER_CLIENT and self._may_respond(lane):
+                lane = (client, _Stage.IN_SLOT)
+                slots = sum(other.slot == lane for other in self._in_slots)
+                if slots < SLOTS_PER_CLIENT and self._may_respond(lane):
                     break
             else:
                 return
@@ -376,15 +378,15 @@ class LongReads:
             job = next(iter(queued[client]))
             size = job.held_bytes
             self._grow(job, -size)
-            job.place = lane
+            job.slot = lane
             self._grow(job, size)
-            self._placed.append(job)
-            self._move(job, _Stage.PLACED)
+            self._in_slots.append(job)
+            self._move(job, _Stage.IN_SLOT)
 
-    def _require_place(self, job: _Job) -> None:
-        """Give a job a place, or have it queue for one and begin again."""
+    def _require_slot(self, job: _Job) -> None:
+        """Give a job a slot, or have it queue for one and begin again."""
         self._move(job, _Stage.QUEUED)
-        self._grant_places()
+        self._grant_slots()
         if job.stage is _Stage.QUEUED:
             for future, read in self._remove(job):
                 self._queue_again(job, future, read)
@@ -397,8 +399,8 @@ class LongReads:
             self._move(again, _Stage.QUEUED)
 
     def _wake(self) -> None:
-        """Continue whatever has waited for memory or a place."""
-        self._grant_places()
+        """Continue whatever has waited for memory or a slot."""
+        self._grant_slots()
         paused, self._paused = self._paused, {}
         for lane in paused:
             self._schedule(lane)
@@ -415,8 +417,8 @@ class LongReads:
         jobs = self._lanes[lane[1]].get(lane[0])
         if jobs is None:
             return
-        # Starting jobs all have the same room, so it is enough to try as many as can be placed.
-        job = next((job for job in islice(jobs, PLACES) if self._has_room(job, lane)), None)
+        # Starting jobs all have the same room, so it is enough to try as many as there are slots.
+        job = next((job for job in islice(jobs, SLOTS) if self._has_room(job, lane)), None)
         if job is None:
             self._paused[lane] = None
             return
@@ -425,9 +427,9 @@ class LongReads:
         job.moved_s = monotonic_s()
         self._step(job)
         if job in self._starting and job.held_bytes > SMALL_BYTES_MAX and self._is_full():
-            self._require_place(job)
+            self._require_slot(job)
         while self._starting_bytes > self._starting_bytes_max:
-            self._require_place(max(self._starting, key=lambda job: job.held_bytes))
+            self._require_slot(max(self._starting, key=lambda job: job.held_bytes))
         if lane[0] in self._lanes[lane[1]]:
             self._schedule(lane)
 

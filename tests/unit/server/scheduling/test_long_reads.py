@@ -161,7 +161,7 @@ async def test_shared_read_sees_earlier_puts(server: EtcdServer) -> None:
     assert (await done(early)).parts is late.result().parts
 
 
-@pytest.mark.parametrize("bytes_max", [10**9, 10**6], ids=["without places", "with places"])
+@pytest.mark.parametrize("bytes_max", [10**9, 10**6], ids=["without slots", "with slots"])
 async def test_clients_are_served_round_robin(server: EtcdServer, bytes_max: int) -> None:
     budget(server, bytes_max)
     ended: list[str] = []
@@ -171,7 +171,7 @@ async def test_clients_are_served_round_robin(server: EtcdServer, bytes_max: int
         ended.append(client)
 
     await asyncio.gather(*(take("greedy", 2000 + n) for n in range(20)), take("modest", 1999))
-    assert "modest" in ended[: long_reads.PLACES], ended
+    assert "modest" in ended[: long_reads.SLOTS], ended
 
 
 @pytest.mark.slow
@@ -195,7 +195,7 @@ async def test_short_read_does_not_wait_for_the_end_of_a_long_one(
         )
         return server.api.txn(request, request.SerializeToString())
 
-    long = [long_read(number).start("same") for number in range(3 * long_reads.PLACES)]
+    long = [long_read(number).start("same") for number in range(3 * long_reads.SLOTS)]
     short = await taken(read(server, limit=100).start(client))
     assert len(RangeResponse.FromString(short).kvs) == 100
     assert not any(future.done() for future in long)
@@ -449,11 +449,11 @@ async def run_random_reads(rng: random.Random, budget: int, reserve: int) -> Non
             reads._store.reloads += 1
         for _ in range(rng.randrange(8)):
             await asyncio.sleep(0)
-            # Beyond the limits go the oldest placed read, and one step of any other.
+            # Beyond the limits go the oldest read in a slot, and one step of any other.
             assert reads.held_bytes <= budget + reserve + (2 * steps_max + 2) * step_max
     while futures:
         await send_all()
     await until_idle(reads)
     assert (len(reads), reads.held_bytes, len(reads._store.pins)) == (0, 0, 0)
-    assert not any((reads._joinable, reads._slots, *reads._lanes.values()))
+    assert not any((reads._joinable, reads._read_count, *reads._lanes.values()))
     assert not reads._unsent.bytes_by_payer

@@ -87,7 +87,7 @@ class Spool:
         self.released = 0
         """The last revision that has left the spool."""
         self._open: _OpenSegment | None = None
-        self._closed: deque[_OpenSegment] = deque()
+        self._closed_segments: deque[_OpenSegment] = deque()
         self._memory_bytes = self._disk_bytes = self._newest_ms = 0
         self._boot_ms = read_clock().boot_ms
         self._changed = asyncio.Event()
@@ -106,7 +106,7 @@ class Spool:
         return (
             self._memory_bytes > MEMORY_BYTES_MAX
             or self._disk_bytes > DISK_BYTES_MAX
-            or len(self.segments) + len(self._closed) > SEGMENTS_MAX
+            or len(self.segments) + len(self._closed_segments) > SEGMENTS_MAX
         )
 
     def add(self, revision: int, events: Sequence[Event], since_s: float) -> None:
@@ -150,7 +150,7 @@ class Spool:
     def close_segment(self) -> None:
         """Close the open segment."""
         if self._open is not None:
-            self._closed.append(self._open)
+            self._closed_segments.append(self._open)
             self._memory_bytes += len(self._open.content)
             self._open = None
             self.notify()
@@ -161,11 +161,11 @@ class Spool:
         while True:
             with suppress(TimeoutError):
                 async with asyncio.timeout(self._incremental.interval_s):
-                    await self.wait_for(lambda: self._closed)
-            if not self._closed:
+                    await self.wait_for(lambda: self._closed_segments)
+            if not self._closed_segments:
                 self.close_segment()
                 continue
-            unpacked = self._closed[0]
+            unpacked = self._closed_segments[0]
             content = bytes(unpacked.content) + await self._leases.records(unpacked.leases)
             try:
                 spooled = await asyncio.to_thread(self._pack, unpacked, content)
@@ -174,7 +174,7 @@ class Spool:
                 await backoff.wait()
                 continue
             self._metrics.succeeded("spool")
-            self._memory_bytes -= len(self._closed.popleft().content)
+            self._memory_bytes -= len(self._closed_segments.popleft().content)
             self._disk_bytes += spooled.size_bytes
             self.segments.append(spooled)
             self.notify()
