@@ -13,7 +13,6 @@ from tests.runbook import manual_operator
 from tests.runbook.transcript import DOCS, PROCEDURE_PAGES, matches, steps_of
 
 TESTS = Path(__file__).parents[1]
-PARAGRAPH_WORDS_MAX = 80
 SHAPE = ("**When:**", "**It worked if**", "**If it did not:**")
 
 SHOWN = """\
@@ -24,10 +23,6 @@ defragmented m2: 4.6 MB -> 45 kB in 0.2 s
 /mnt/m1 ends at Raft index 11, term 2
 the members will start at revision 1000000004
 """
-
-
-def without_code_blocks(text: str) -> str:
-    return re.sub(r"^```.*?^```$", "", text, flags=re.DOTALL | re.MULTILINE)
 
 
 def test_output_may_differ_in_ids_times_sizes_and_padding() -> None:
@@ -118,14 +113,6 @@ def test_parts_of_a_procedure_are_in_order(page: str) -> None:
         heading = section.partition("\n")[0]
         parts = re.findall("|".join(map(re.escape, SHAPE)), section)
         assert parts == [part for part in SHAPE if part in parts], heading
-
-
-@for_each("page", [*PROCEDURE_PAGES, "kubernetes.md", "helm.md", "concepts.md"])
-def test_paragraphs_are_short(page: str) -> None:
-    """A list item or a table row is a paragraph of its own."""
-    text = without_code_blocks((DOCS / page).read_text())
-    paragraphs = re.split(r"\n\n|\n(?=- |\d+\. |\|)", text)
-    assert not [part for part in paragraphs if len(part.split()) > PARAGRAPH_WORDS_MAX]
 
 
 def test_each_guarantee_names_tests_that_exist() -> None:

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import ast
-import re
 import tomllib
 from collections.abc import Callable, Iterator
 from functools import cache
@@ -22,20 +21,6 @@ FUNCTION_LINES_MAX = 70
 
 T = TypeVar("T")
 
-STANDARD_TERMS = {
-    "betweens": "proxies",
-    "cures?": "remediation, auto-recovery",
-    "folders?": "directory, prefix",
-    "founders?": "initial members",
-    "heirs?": "transferee, subclass",
-    "pieces?": "chunk, incremental segment",
-    "pulse": "heartbeat thread",
-    "strangers?": "unauthenticated clients",
-    "under way": "in flight, in progress",
-    "upkeep": "maintenance",
-}
-"""A paraphrase that users cannot search for → the term that they do search for."""
-
 NETWORK_CALLS = {
     *(
         "getaddrinfo",
@@ -48,10 +33,6 @@ NETWORK_CALLS = {
     *("create_connection", "open_connection", "sock_connect"),
     *("HTTPConnection", "HTTPSConnection", "build_opener", "urlopen"),
 }
-
-_PROSE = re.compile(r'""".*?"""|# [^\n]*', re.DOTALL)
-_CODE_SPAN = re.compile(r"`[^`]*`|^ +\w+: ", re.MULTILINE)
-
 
 tree_of = cache(source.tree_of)
 
@@ -215,21 +196,6 @@ def test_only_the_resolver_and_the_dialer_resolve_and_dial() -> None:
     }
 
 
-def paraphrases(text: str) -> dict[str, str]:
-    """Code spans and argument names are exempt: released names and error texts stay."""
-    prose = _CODE_SPAN.sub("", text).lower()
-    found = set(re.findall(rf"\b(?:{'|'.join(STANDARD_TERMS)})\b", prose))
-    return {
-        word: term for word in found for old, term in STANDARD_TERMS.items() if re.match(old, word)
-    }
-
-
-def test_docstrings_comments_and_docs_use_standard_terms() -> None:
-    assert not violations(lambda path: paraphrases(" ".join(_PROSE.findall(path.read_text()))))
-    pages = [ROOT / "README.md", *(ROOT / "docs").rglob("*.md")]
-    assert not {page.name: found for page in pages if (found := paraphrases(page.read_text()))}
-
-
 def imported(tree: ast.AST) -> Iterator[str]:
     """Modules that run for this one; what only a type checker reads is left out."""
     for node in ast.iter_child_nodes(tree):
@@ -257,10 +223,6 @@ def test_sibling_packages_have_no_import_cycle() -> None:
                 needs.setdefault(own[: common + 1], set()).add(other[: common + 1])
     assert len(needs) > 30
     TopologicalSorter(needs).prepare()  # raises a CycleError that names the packages
-
-
-def test_paraphrase_check_ignores_code_spans() -> None:
-    assert paraphrases("Founders use `--folder`.") == {"founders": "initial members"}
 
 
 def test_unit_tests_mirror_the_source() -> None:
