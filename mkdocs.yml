@@ -94,6 +94,7 @@ nav:
       - repository/CHANGELOG.md
   - Development:
       - repository/CONTRIBUTING.md
+      - repository/tests/README.md
       - internals/releasing.md
       - repository/SECURITY.md
       - Internals:

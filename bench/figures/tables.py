@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 import os
 import re
 import statistics
@@ -28,6 +29,36 @@ HEADLINE = {
     "etcdctl get, ms": ("etcdctl", "get: time, ms"),
     "etcdctl del, ms": ("etcdctl", "del: time, ms"),
 }
+README_ROWS = {
+    "Requests per second, at most": ("production", "saturated: requests/s"),
+    "Write p99 at 500 requests/s, ms": ("production", "500 requests/s: write p99, ms"),
+    "Longest call when the leader is killed, ms": ("production", "failover: longest call, ms"),
+    "Time to serve 2,000 clients after a restart, s": ("restart", "restart: all served, s"),
+    "Memory of a member at 500 requests/s, MiB": (
+        "production",
+        "500 requests/s: resident memory, MiB",
+    ),
+    "Run time of `etcdctl get`, ms": ("etcdctl", "get: time, ms"),
+}
+WORDS = {
+    "put1:": "puts by 1 client:",
+    "put100:": "puts by 100 clients:",
+    "get: throughput": "gets by 100 clients: throughput",
+    "auth: throughput": "puts by 100 clients with RBAC: throughput",
+    "auth: logins,": "repeated logins: throughput,",
+    "handshake:": "TLS handshakes:",
+    "lease:": "leases:",
+    "watchers: own-key p99": "a key for each watcher: event p99",
+    "watchers: one-prefix p99": "one prefix for all watchers: event p99",
+    "watchers: peak": "peak",
+    "limited:": "restart with a CPU limit:",
+    "pause:": "paused follower:",
+    "overload:": "overload of puts:",
+    "flood:": "flood of gets:",
+    "kubernetes:3000-8000 B:": "Kubernetes, Pods of 3 to 8 kB:",
+    "kubernetes:4000-6000 B:": "Kubernetes, Pods of 4 to 6 kB:",
+}
+"""The start of a figure's name in a result file → what a table shows in its place."""
 _VARIANT = r"saturated: requests/s|500.*: (requests/s|write p\d+,|CPU per)|100.*: write p50,"
 _CROWD = r"all served|turns/s|leases (lost|neither)|offered,|served /"
 ROWS = {
@@ -65,7 +96,30 @@ def headline_axis() -> str:
     return f"ratio to {read('production').title(STOCK).lower()}, with its 95% confidence interval"
 
 
+def readme() -> str:
+    servers = (STOCK, ARCHIVE, PURE)
+    rows = [["", *map(read("production").title, servers)]]
+    for label, (name, figure) in README_ROWS.items():
+        rows.append([label, *(median_or_span(read(name), one, figure) for one in servers)])
+    return markdown(rows)
+
+
+def median_or_span(result: Result, server: str, figure: str) -> str:
+    """Return the median, or the range of the rounds if some have timed out."""
+    values = result.values(server, figure)
+    if None in values or math.inf not in values or min(values) == math.inf:
+        return result.summary(server, figure)
+    return f"{result.text(min(values))} to {result.text(math.inf)}"
+
+
+def in_words(table: str) -> str:
+    for name, words in WORDS.items():
+        table = table.replace(f"\n| {name}", f"\n| {words}")
+    return table
+
+
 def headline() -> str:
+    """Return the chart's ratios as text."""
     title = read("production").title
     rows = [["", title(STOCK), *(f"{title(build)}: ratio" for build in (ARCHIVE, PURE))]]
     for label, (name, figure) in HEADLINE.items():
@@ -102,7 +156,7 @@ def regressions(result: Result) -> list[str]:
 def previous_release() -> str:
     """Return the headline rows, and every other figure whose ratio excludes 1."""
     title = read("production").title
-    rows = [["", title(PREVIOUS), title(ARCHIVE), "ratio (95% CI)"]]
+    rows = [["", title(PREVIOUS), title(ARCHIVE), "median of the rounds' ratios (95% CI)"]]
     for name in README_RUNS:
         result = read(name)
         for figure in result.figures:
@@ -147,10 +201,12 @@ def of_run(name: str, page: Path) -> str:
     rounds = f"Medians of {len(result.rounds)} rounds" if result.rounds[1:] else "One round"
     link = os.path.relpath(RESULTS / f"{name}.json", page.parent)
     previous = " PREVIOUS=PATH/etcd" if PREVIOUS in result.releases else ""
-    return f"{table}\n\n[{rounds}]({link}). To renew: `make figures RUNS={name}{previous}`"
+    return (
+        f"{in_words(table)}\n\n[{rounds}]({link}). To renew: `make figures RUNS={name}{previous}`"
+    )
 
 
-DERIVED = {"headline": headline, "previous": previous_release, "cores": cores}
+DERIVED = {"readme": readme, "previous": previous_release, "cores": cores}
 
 
 def filled(page: Path) -> str:

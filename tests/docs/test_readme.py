@@ -12,13 +12,14 @@ from tests.programs import run_python
 from tests.servers import start_server
 
 ROOT = Path(__file__).parents[2]
-PAGES = [ROOT / "README.md", ROOT / "CONTRIBUTING.md", *sorted((ROOT / "docs").rglob("*.md"))]
+GUIDES = [ROOT / "CONTRIBUTING.md", ROOT / "tests" / "README.md"]
+PAGES = [ROOT / "README.md", *GUIDES, *sorted((ROOT / "docs").rglob("*.md"))]
 INTERNALS = sorted((ROOT / "docs" / "internals").glob("*.md"))
 
 
 @pytest.mark.slow
-def test_the_programs_of_the_readme_run(tmp_path: Path) -> None:
-    text = (ROOT / "README.md").read_text()
+def test_the_programs_of_the_readme_and_the_embedding_page_run(tmp_path: Path) -> None:
+    text = "".join((ROOT / page).read_text() for page in ("README.md", "docs/embedding.md"))
     client, embedding = re.findall(r"```python\n(.*?)```", text, re.DOTALL)
     with start_server() as server:
         assert output_of(client, tmp_path, ETCDCTL_ENDPOINTS=server.client_url) == "hello\n"
@@ -31,7 +32,7 @@ def output_of(program: str, tmp_path: Path, **variables: str) -> str:
     return done.stdout
 
 
-@for_each("page", [ROOT / "CONTRIBUTING.md", *INTERNALS])
+@for_each("page", [*GUIDES, *INTERNALS])
 def test_files_that_are_named_are_there(page: Path) -> None:
     """Pages for developers name files by their path in the repository, or below `src/kvorum`."""
     named = set(re.findall(r"`((?:[a-z0-9_]+/)+[a-z0-9_]+\.(?:py|proto))`", page.read_text()))

@@ -90,6 +90,12 @@ def test_regression_is_published_even_if_the_table_of_its_run_omits_the_figure(m
     assert "\n| read p99, ms | 1" in tables.previous_release()
 
 
+def test_readme_shows_the_range_of_rounds_that_include_a_timeout():
+    result = result_of(some=[40.0, 26.6, math.inf], none=[1.0, 2.0, 9.0], all=[math.inf] * 3)
+    cells = [tables.median_or_span(result, name, "time, s") for name in result.releases]
+    assert cells == ["26.6 to over 50", "2.00", "over 50"]
+
+
 def test_no_median_hides_a_lost_lease():
     table = result_of("lost", stock=[0, 0, 0], mine=[0, 7, 0]).table()
     assert table.endswith("| lost | 0 | 0 / 7 / 0 |")
