@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+from contextlib import AsyncExitStack
 from pathlib import Path
 
 import pytest
@@ -11,6 +12,8 @@ from kvorum.client import Client
 from kvorum.config.gates import feature_values
 from kvorum.embed import Member
 from kvorum.errors import ConfigError
+from kvorum.rpc import admission
+from kvorum.server.scheduling.time_budget import Background, call_in_turn
 from tests.servers import free_port
 from tests.unit.embed.test_member import ANY_PORT, config_of
 from tests.waiting import TIMEOUT_S, in_time
@@ -51,6 +54,39 @@ async def test_metrics_port_serves_probes_and_metrics(tmp_path: Path) -> None:
         assert " 404 " in await ask(url, "/version")
     with pytest.raises(OSError, match=r"refused|Connect"):
         await ask(url, "/livez")
+
+
+async def test_long_work_of_clients_holds_back_only_the_client_port(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def work(owner: object) -> None:
+        if owner in owners:
+            call_in_turn(lambda: work(owner), owner)
+
+    async def connect(url: str) -> asyncio.StreamReader:
+        host, port = url.removeprefix("http://").split(":")
+        reader, writer = await asyncio.open_connection(host, int(port))
+        stack.callback(writer.close)
+        writer.write(f"GET /version HTTP/1.1\r\nhost: {host}\r\n\r\n".encode())
+        return reader
+
+    for clock in ("monotonic_s", "cpu_s"):
+        monkeypatch.setattr(admission, clock, lambda: 0.0)
+    peer_urls, count = (f"http://127.0.0.1:{free_port()}",), admission.WINDOW_MIN + 3
+    config = config_of(tmp_path, listen_metrics_urls=ANY_PORT, listen_peer_urls=peer_urls)
+    async with Member(config) as member, AsyncExitStack() as stack, asyncio.timeout(TIMEOUT_S):
+        owners = {"a client", Background.COMPACTION}
+        stack.callback(owners.clear)
+        for owner in owners:
+            work(owner)
+        clients = [await connect(member.client_urls[0]) for _ in range(count)]
+        for url in (*peer_urls, *member.metrics_urls) * count:
+            assert await (await connect(url)).readline()
+        metrics = await ask(member.metrics_urls[0], "/metrics")
+        assert "kvorum_client_connections_waiting 3\n" in metrics
+        owners.remove("a client")
+        for client in clients:
+            assert b" 200 " in await client.readline()
 
 
 async def test_metrics_port_in_use_fails_before_any_write(tmp_path: Path) -> None:

@@ -118,6 +118,12 @@ async def test_lease_requests_reuse_one_connection_per_kind() -> None:
         assert (leader.questions, leader.connections) == (40, 2)
 
 
+async def test_time_to_live_of_another_lease_is_an_error() -> None:
+    async with asking() as (leader, requests):
+        with pytest.raises(PeerHttpError, match="for another lease"):
+            await requests.lease_time_to_live([leader.url], 2, with_keys=False)
+
+
 async def test_concurrent_requests_use_separate_connections() -> None:
     count = 5 * DIALS_MAX
     async with asking(together=count) as (leader, requests):
