@@ -8,6 +8,9 @@ from contextlib import closing
 import pytest
 
 from kvorum.peer.api_client import HttpPeerApiClient
+from kvorum.peer.http import PeerHttpError
+from kvorum.peer.poller import Poller
+from kvorum.peer.pool import PeerRequest
 from kvorum.peer.prober import Prober
 from kvorum.peer.urls import UrlPicker
 from tests.unit.peer.test_pool import OPTIONS
@@ -72,6 +75,22 @@ async def test_old_connection_is_closed_and_dialed_anew(monkeypatch: pytest.Monk
             await async_wait_until(lambda: peer.closed)
             await client.versions([url])
     assert peer.answered_on == [1, 2]
+
+
+async def test_silence_on_a_kept_connection_is_reported_without_a_second_wait() -> None:
+    async def answer_once(
+        _: bytes, reader: asyncio.StreamReader, writer: asyncio.StreamWriter
+    ) -> None:
+        writer.write(answer_head("200 OK", ["Content-Length: 0"]))
+        await reader.read()
+
+    request = PeerRequest("GET", "/version", (), b"")
+    async with fake_peer(answer_once) as url:
+        with closing(Poller(OPTIONS, TIMEOUT_S)) as poller:
+            await poller.request(url, request)
+            poller._io_timeout_s = 0.05
+            with pytest.raises(PeerHttpError, match="timed out"):
+                await poller.request(url, request)
 
 
 async def test_round_trip_metric_follows_a_lasting_delay_but_not_one_late_probe() -> None:

@@ -90,6 +90,27 @@ def test_compaction_beside_a_reader_grows_the_file_like_plain_deletes(tmp_path, 
         assert store.backend.size() <= plain.backend.size()
 
 
+@pytest.mark.parametrize("phase", ["deletes", "commit"])
+def test_batch_is_not_packed_if_a_reader_saw_only_a_part_of_it(tmp_path: Path, phase: str) -> None:
+    with with_history(tmp_path / "db") as store:
+        backend = store.backend
+        if phase == "deletes":
+            with READERS["snapshot"](backend):
+                compact(store)
+            backend.forget_dead_readers()
+            batch = backend._pending
+            backend.commit()
+        else:
+            store.compact(store.revision)
+            while store.step_compaction():
+                pass
+            with READERS["snapshot"](backend):
+                batch = backend._pending
+                backend.commit()
+        assert batch.rows[KEY.index]
+        assert not batch.packs
+
+
 def test_replay_of_a_compaction_grows_the_copy_like_plain_deletes(tmp_path: Path) -> None:
     def size_after(delete: Callable[[Store], None]) -> int:
         with with_history(tmp_path / delete.__name__) as store:
