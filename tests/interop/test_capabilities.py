@@ -96,7 +96,7 @@ def add_users(member, random):
 
 
 def stock_agrees_on(method, fields):
-    """Leaves out what splits stock members (`mvcc.txn_envelope`), or what lenient ones overlook."""
+    """Omits what splits stock members (`mvcc.txn_envelope`), or what unpatched ones overlook."""
     return method in {"Put", "DeleteRange", "LeaseRevoke"} or (
         method == "Txn" and not re.search("request_range|request_txn|prev_kv.: True", repr(fields))
     )

@@ -183,7 +183,7 @@ def test_histograms_are_parsed() -> None:
 
 
 @pytest.mark.parametrize("outliers", [{}, {3: "a key differs"}])
-def test_advice_to_replace_a_diverged_member_warns_of_a_lenient_majority(outliers) -> None:
+def test_advice_to_replace_a_diverged_member_warns_of_an_unpatched_majority(outliers) -> None:
     judged = evidence(member(1), member(2), member(3))
     judged = replace(
         judged,

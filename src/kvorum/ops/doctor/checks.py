@@ -113,8 +113,8 @@ def _known_bugs(label: str, version: tuple[int, ...]) -> Findings:
     yield Finding(WARNING, Check.KNOWN_BUGS, label, f"etcd {_dotted(version)}", text, fix)
 
 
-def _lenient_members(evidence: Evidence) -> Findings:
-    for member in evidence.lenient:
+def _unpatched_members(evidence: Evidence) -> Findings:
+    for member in evidence.unpatched:
         severity, value = (NOTE, "not checked") if member.doubt else (WARNING, member.release)
         text = f"{member.label}: {member.problem}"
         yield Finding(severity, Check.RBAC, member.label, value, text, f"{member.remediation}.")
@@ -369,7 +369,7 @@ CHECKS: tuple[Callable[[Evidence], Findings], ...] = (
     *HEALTH_CHECKS,
     _tokens,
     _versions,
-    _lenient_members,
+    _unpatched_members,
     _builds,
     _upgrade,
     _space,

@@ -18,8 +18,8 @@ from kvorum.ops.doctor.tokens import probe_token
 from kvorum.ops.errors import RefusedError
 from kvorum.ops.http_probes import HttpProbe, peer_certificate_until, probe_member
 from kvorum.ops.keys.busy import Busiest, find_busiest
-from kvorum.ops.lenient_members import Lenient, exposed, find_lenient
 from kvorum.ops.member_reads import read_revision
+from kvorum.ops.unpatched_members import Unpatched, exposed, find_unpatched
 from kvorum.ops.verify.comparison import Comparison, compare_members
 
 NOT_REQUESTED = "not requested"
@@ -46,7 +46,7 @@ class Evidence:
     """How long requests were sampled."""
     peer_certificates: dict[str, datetime | str] = field(default_factory=dict)
     """By https peer URL: when its certificate expires, or why that is unknown."""
-    lenient: list[Lenient] = field(default_factory=list)
+    unpatched: list[Unpatched] = field(default_factory=list)
     accepts_token: dict[str, bool] = field(default_factory=dict)
     """By label; empty if the client has no token."""
     peer_urls: list[Finding] = field(default_factory=list)
@@ -97,7 +97,7 @@ async def collect_evidence(
         busiest=await _busiest(client, view, busy_s) if busy_s else NOT_REQUESTED,
         busy_s=busy_s,
         peer_certificates=certificates,
-        lenient=await exposed(client, view, await find_lenient(client, view, probes)),
+        unpatched=await exposed(client, view, await find_unpatched(client, view, probes)),
         accepts_token=await probe_token(client, view) if view.leader_id else {},
         peer_urls=await check_peer_urls(view, probes, certificates, tls, verify=verify),
     )

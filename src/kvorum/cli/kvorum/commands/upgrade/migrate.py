@@ -13,7 +13,7 @@ from kvorum.cli.kvorum.runner import (
 from kvorum.cli.shared.cobra import Context, command, flag
 from kvorum.cli.shared.pflag import STRING
 from kvorum.ops.implementation import KVORUM, NAMES
-from kvorum.ops.lenient_members import RBAC
+from kvorum.ops.unpatched_members import RBAC
 from kvorum.ops.upgrade.migration import SIDECAR, Migration
 from kvorum.ops.upgrade.restart import QUOTA
 

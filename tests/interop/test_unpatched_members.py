@@ -5,7 +5,7 @@ import json
 import pytest
 
 from kvorum.ops.http_probes import probe_member
-from kvorum.ops.lenient_members import STRICT_METRIC
+from kvorum.ops.unpatched_members import STRICT_METRIC
 from tests.cluster import command_of, start_cluster, start_member
 from tests.compat.releases import RELEASES
 from tests.random_requests import PASSWORD, Connection, Refused

@@ -2,7 +2,7 @@
 
 Stock etcd authorizes a write only when it applies it. Before the fixes of CVE-2026-33343 and
 CVE-2026-44283 it overlooked nested transactions, and the lease and `prev_kv` of a put in a
-transaction. Kvorum up to 0.4.0 did the same below cluster version 3.6. Such a *lenient* member
+transaction. Kvorum up to 0.4.0 did the same below cluster version 3.6. Such an *unpatched* member
 applies an entry that a strict one denies, so the two diverge.
 
 Source: etcd's changelogs of 3.4.44, 3.5.30 and 3.6.11.
@@ -39,8 +39,8 @@ STRICT_METRIC: Final = "kvorum_auth_strict_denials_total"
 """Only the strict releases of Kvorum have it. The version in Status is the emulated one."""
 
 
-class Lenient(NamedTuple):
-    """A member, or a binary, that is lenient or may be."""
+class Unpatched(NamedTuple):
+    """A member, or a binary, that is unpatched or may be."""
 
     label: str
     implementation: str
@@ -68,15 +68,15 @@ def patched_release(version: Version) -> Version | None:
     return patched if version < patched else None
 
 
-def unpatched_stock(label: str, version: Version) -> list[Lenient]:
+def unpatched_stock(label: str, version: Version) -> list[Unpatched]:
     patched = patched_release(version)
-    return [Lenient(label, STOCK, f"etcd {version}", f"etcd {patched}")] if patched else []
+    return [Unpatched(label, STOCK, f"etcd {version}", f"etcd {patched}")] if patched else []
 
 
-async def find_lenient(
+async def find_unpatched(
     client: Client, view: ClusterView, probes: Mapping[int, HttpProbe]
-) -> list[Lenient]:
-    """Return the lenient ones among the members in `probes`, whatever the cluster's users."""
+) -> list[Unpatched]:
+    """Return the unpatched ones among the members in `probes`, whatever the cluster's users."""
     found = []
     for member in view.members:
         if member.id in probes and STRICT_METRIC not in probes[member.id].values:
@@ -86,12 +86,12 @@ async def find_lenient(
 
 async def _classify(
     client: Client, view: ClusterView, member: MemberView, metrics: str
-) -> list[Lenient]:
+) -> list[Unpatched]:
     assert member.status is not None
     if_stock = unpatched_stock(member.label, parse_version(member.status.version))
     if_kvorum = []
     if view.oldest_version < KVORUM_ALWAYS_STRICT_SINCE:
-        if_kvorum = [Lenient(member.label, KVORUM, "Kvorum up to 0.4.0", "Kvorum 0.5.0")]
+        if_kvorum = [Unpatched(member.label, KVORUM, "Kvorum up to 0.4.0", "Kvorum 0.5.0")]
     if metrics:
         return if_kvorum if "\nkvorum_" in metrics else if_stock
     implementation = await implementation_of(client, member.endpoint)
@@ -101,18 +101,18 @@ async def _classify(
     return [one._replace(doubt="its release is unknown without its metrics") for one in possible]
 
 
-async def exposed(client: Client, view: ClusterView, lenient: list[Lenient]) -> list[Lenient]:
-    """Return `lenient` if authentication is enabled, and a user lacks the root role."""
-    if not (lenient and view.has_quorum):  # without quorum, nothing is applied
+async def exposed(client: Client, view: ClusterView, unpatched: list[Unpatched]) -> list[Unpatched]:
+    """Return `unpatched` if authentication is enabled, and a user lacks the root role."""
+    if not (unpatched and view.has_quorum):  # without quorum, nothing is applied
         return []
     try:
         is_exposed = await _has_limited_user(client) and await _is_auth_enabled(client, view)
     except PermissionDeniedError:
-        return lenient  # the caller is such a user
+        return unpatched  # the caller is such a user
     except WireError as error:
         doubt = f"the users cannot be read ({describe(error)})"
-        return [one._replace(doubt=doubt) for one in lenient]
-    return lenient if is_exposed else []
+        return [one._replace(doubt=doubt) for one in unpatched]
+    return unpatched if is_exposed else []
 
 
 async def _has_limited_user(client: Client) -> bool:
