@@ -31,8 +31,9 @@ def _lineage_lines(lineage: Lineage, *, is_newest: bool) -> Iterator[str]:
     last = lineage.last
     name = "Kvorum emulating etcd" if last.implementation == KVORUM else "etcd"
     source = f", {name} {last.server_version}" if last.server_version else ""
-    size = f", {pluralize(last.member_count, 'member')}" * bool(last.member_count)
-    yield f"lineage {lineage.id}{' (newest)' * is_newest}: cluster {last.cluster_id}{source}{size}"
+    size = f", {pluralize(last.member_count, 'member')}" if last.member_count else ""
+    newest = " (newest)" if is_newest else ""
+    yield f"lineage {lineage.id}{newest}: cluster {last.cluster_id}{source}{size}"
     yield f"restorable revisions: {format_ranges(lineage.ranges)}"
     if lineage.gaps:
         yield f"gaps: {format_ranges(lineage.gaps)}"
@@ -46,7 +47,7 @@ def _lineage_lines(lineage: Lineage, *, is_newest: bool) -> Iterator[str]:
                 backup.newest,
                 format_time(backup.newest_ms),
                 f"{backup.segment_count}"
-                + f" (and {len(backup.stranded)} after a gap)" * bool(backup.stranded),
+                + (f" (and {len(backup.stranded)} after a gap)" if backup.stranded else ""),
             )
             for backup in lineage.backups
         ],

@@ -90,7 +90,7 @@ def _check_kubeadm(node: Kubeadm) -> Findings:
             " would start that on this member's data or, if its version is lower, skip etcd and"
             " the renewal of its certificates"
         )
-        command = "kvorum migrate --local --yes" + " --to=etcd" * (not node.runs_kvorum)
+        command = "kvorum migrate --local --yes" + ("" if node.runs_kvorum else " --to=etcd")
         fix = (
             "Finish the migration or upgrade on every node first. If it is finished, run"
             f" `{command}`, or {edit_by_hand(pod.path, pod.image)}."

@@ -149,7 +149,7 @@ class Kubeadm:
         document = old.document | {"etcd": {"local": rest | keys}}
         # It still has its resourceVersion, which the API server takes as a precondition.
         new = old.config_map | {"data": old.config_map["data"] | {_DOCUMENT: as_yaml(document)}}
-        url = _URL + "?dryRun=All" * dry_run
+        url = f"{_URL}?dryRun=All" if dry_run else _URL
         self._kubectl("replace", f"--raw={url}", "--filename=-", stdin=json.dumps(new))
 
     def plan(self, image: str, *, is_stock: bool) -> tuple[str, Sequence[PreflightFinding]] | None:

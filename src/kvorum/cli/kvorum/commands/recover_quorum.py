@@ -152,7 +152,7 @@ async def _recover(operation: Operation) -> None:
         f"{best.data_dir} is now a single-member cluster. The original is saved in {copy}.",
         f"Verified at revision {revision}. The member's new ID is {recovered.identity.member_id}.",
         "Start the member as usual."
-        + " Then add the others again, with empty data directories:" * bool(joining),
+        + (" Then add the others again, with empty data directories:" if joining else ""),
         *(f"  {command_line}" for command_line in joining),
         _LAST_STEP,
     ]
