@@ -16,6 +16,8 @@ from tests.waiting import TIMEOUT_S, async_wait_until
 
 CROWD = 1000
 SILENCE = object()
+RENEWED_BY_MEMBER_3 = 3
+"""The outcome of a call that succeeds there: each member responds with its ID as the TTL."""
 
 
 class Member:
@@ -137,7 +139,7 @@ async def test_withdrawn_member_does_not_retry(member):
     ("fault", "leader", "outcome"),
     [
         (SILENCE, 2, errors.RequestTimeoutError),
-        (SILENCE, 3, 3),
+        (SILENCE, 3, RENEWED_BY_MEMBER_3),  # the calls follow the new leader
         (PeerError, 2, errors.RequestTimeoutError),
         (PeerError, 0, errors.NoLeaderError),
         (partial(PeerRefusedError, 404, ""), 2, errors.LeaseNotFoundError),
