@@ -58,16 +58,16 @@ CASES = [
     ("ES256,priv-key", "ec.explicit", "does not name its curve"),
     ("RS256,pub-key", "rsa.crt rsa", ""),
     ("RS256,pub-key", "rsa.pkcs1", ""),
-    ("RS256,pub-key", "rsa rsa.crt", "no plain public key"),
-    ("PS256,pub-key", "pss.pub", "no plain public key"),
-    ("ES256,pub-key", "ec.compressed", "no plain public key"),
-    ("EdDSA,pub-key", "ed.crt", "no plain public key"),
+    ("RS256,pub-key", "rsa rsa.crt", "not a plain public key"),
+    ("PS256,pub-key", "pss.pub", "not a plain public key"),
+    ("ES256,pub-key", "ec.compressed", "not a plain public key"),
+    ("EdDSA,pub-key", "ed.crt", "not a plain public key"),
     ("cert-file", "ec ec.crt", ""),
     ("cert-file", "bom ec.crt", "byte order mark"),
     ("key-file", "ec.crt curve ec", ""),
     ("key-file", "ec.explicit", "does not name its curve"),
     ("trusted-ca-file", "rsa.crt ec.crt", ""),
-    ("trusted-ca-file", "ec.crt ec", "EC PRIVATE KEY that is no certificate"),
+    ("trusted-ca-file", "ec.crt ec", "EC PRIVATE KEY that is not a certificate"),
 ]
 
 

@@ -21,7 +21,7 @@ from tests.waiting import wait_until
 COMMANDS = ("migrate", "upgrade", "defrag", "member add", "member remove", "backup")
 REFUSALS = {
     ("migrate", "mixed_versions"): "the members run different versions",
-    ("migrate", "nearly_full"): "converted, its database would take about",
+    ("migrate", "nearly_full"): "after the conversion, its database would take about",
     ("member add", "learner"): "is already joining",
 }
 RESTART = "--restart-command=echo restart $MEMBER"
@@ -141,7 +141,7 @@ class _Operator:
         """Do what a refusal suggests."""
         reasons = [REFUSALS.get((self.case.command, trait)) for trait in self.case.traits]
         assert any(reason in refusal for reason in filter(None, reasons)), refusal
-        if quotas := re.findall(r"Restart it with (--quota-backend-bytes=\d+)", refusal):
+        if quotas := re.findall(r"Restart the member with (--quota-backend-bytes=\d+)", refusal):
             for index in self.cluster.running():
                 self.cluster.members[index].extra_flags.append(quotas[0])
                 self.restart(index, self.cluster.kinds[index])

@@ -88,7 +88,7 @@ class Journal:
                 fcntl.flock(fd, fcntl.LOCK_EX | fcntl.LOCK_NB)
             except BlockingIOError:
                 reason = f"another run is restarting this cluster's members (journal {self.path})"
-                raise RefusedError(reason, "wait for it, or interrupt it") from None
+                raise RefusedError(reason, "wait for that run to end, or interrupt it") from None
             try:
                 yield
             finally:
@@ -201,7 +201,9 @@ def _read(path: Path) -> Journal:
         return Journal(path)
     except (OSError, ValueError, LookupError, TypeError, AttributeError) as error:
         reason = f"the journal {path} of an interrupted run cannot be read: {error}"
-        raise RefusedError(reason, "check the cluster with `kvorum doctor`; delete it") from None
+        raise RefusedError(
+            reason, "check the cluster with `kvorum doctor`, and then delete the journal"
+        ) from None
 
 
 def _baseline(document: dict[str, Any]) -> ClusterBaseline:

@@ -143,15 +143,15 @@ class RollingOperation:
         if journal.loss and not verdict.is_same:
             reason = f"data was lost {journal.loss}"
             if not verdict.is_diverged:
-                reason += f". Whether it is back cannot be checked, because {verdict.reason}"
+                reason += f". Whether the data is back cannot be checked, because {verdict.reason}"
         elif needs_keys and not verdict.is_same:
             reason = f"the restart in an interrupted run cannot be verified: {verdict.reason}"
         if reason:
             self.invocation.checks.refuse(
                 DATA_LOSS,
                 f"{reason} ({journal.path}, {journal.age} old)",
-                "this is expected if you have restored the cluster since. Otherwise check its data,"
-                f" and copy what it lacks from {journal.snapshot}",
+                "this is expected if you have restored the cluster since. Otherwise check the"
+                f" cluster's data, and copy what it lacks from {journal.snapshot}",
             )
         elif verdict is UNEXPLAINED:
             with self._checking("after an interrupted run"):
@@ -248,7 +248,10 @@ class RollingOperation:
                 raise NotCheckedError(f"the earlier keys cannot be verified: {UNEXPLAINED.reason}")
             return _with_losses(SAME, losses)
         if witnesses and not losses:
-            raise NotCheckedError("no member that it has left untouched is healthy")
+            raise NotCheckedError(
+                "the data cannot be verified, because no member that the step has left untouched"
+                " is healthy"
+            )
         if now.revision == before.revision:
             self._baseline = replace(now, keys=before.keys)  # the next step need not read them
         if later and not losses and (await self._compare_keys(view, later, now)).is_same:
@@ -329,7 +332,8 @@ class RollingOperation:
 
     def _report_unknown(self, verdict: Verdict) -> None:
         self.invocation.report_progress(
-            f"note: the earlier keys cannot be compared with today's, because {verdict.reason}"
+            "note: the earlier keys cannot be compared with the current ones, because"
+            f" {verdict.reason}"
         )
 
     async def look(self) -> ClusterView | str:
@@ -375,7 +379,7 @@ class RollingOperation:
 
         try:
             await client.maintenance.move_leader(target.id, member.endpoint)
-            await poll_until(look, TRANSFER_S_MAX, "it has not ended")
+            await poll_until(look, TRANSFER_S_MAX, "the leadership has not moved")
         except (WireError, WaitTimeoutError) as error:
             report(f"  the transfer of leadership from {member.label} failed: {error}")
             return False

@@ -129,4 +129,4 @@ def test_member_whose_data_directory_was_deleted_is_found_and_blocks(tmp_path):
         args = ["etcd", f"--data-dir={tmp_path}"]
         (finding,) = check_restart("m1", args, process, keeps_directory=True)
     assert finding.blocks
-    assert "does not lead to the files that it uses" in finding.text
+    assert "does not lead to the files that the running member uses" in finding.text

@@ -151,7 +151,9 @@ def _compare_logins(chosen: DatabaseFile, peer: DatabaseFile, labels: tuple[str,
     verdict = first_difference("password of", _passwords(chosen), _passwords(peer), labels)
     if verdict.is_same or differs(buckets.AUTH_REVISION, b""):
         return verdict
-    return Verdict.unknown(f"{verdict.reason}, but so does any that was set on etcd 3.4 or older")
+    return Verdict.unknown(
+        f"{verdict.reason}, but that is normal for a password that was set on etcd 3.4 or older"
+    )
 
 
 def _rows(database: DatabaseFile, bucket: buckets.Bucket) -> Iterator[Row]:

@@ -205,7 +205,9 @@ def read_survivors(
     clusters = {one.cluster_id: str(one.data_dir) for one in survivors if one.cluster_id}
     if len(clusters) > 1:
         names = " and ".join(clusters.values())
-        raise ConfigError(f"{names} belong to different clusters; pass those of one cluster")
+        raise ConfigError(
+            f"{names} belong to different clusters; pass only the data directories of one cluster"
+        )
     # Rank as a Raft election does, by last term and then last index. But a database of etcd 3.4
     # does not record its term, so without its WAL it would always come last. Therefore a log that
     # ends before what another survivor has applied loses first, whatever its term.

@@ -98,7 +98,9 @@ class Export:
             )
 
     def _failure(self, error: Exception) -> OperationError:
-        return OperationError(f"{self.directories.data_dir} could not be exported: {error}")
+        return OperationError(
+            f"{self.directories.data_dir} could not be exported to stock etcd's format: {error}"
+        )
 
 
 def _is_caused_by_a_start(error: Exception) -> bool:

@@ -77,7 +77,10 @@ def check_image(
     image = runtime.find_image(name)
     if image is None and (failure := runtime.failure()):
         kind = Unchecked if pull_s_max is None else PreflightFinding
-        remedy = "Start it, or set CONTAINER_RUNTIME_ENDPOINT or /etc/crictl.yaml"
+        remedy = (
+            "Start the runtime, or name its socket in CONTAINER_RUNTIME_ENDPOINT or"
+            " /etc/crictl.yaml"
+        )
         yield kind(member, f"the container runtime does not respond: {failure}", remedy)
         return
     if image is None or new.is_always_pulled:
@@ -100,7 +103,10 @@ def _pull(
     try:
         runtime.pull_image(new.name, timeout_s)
     except OperationError as error:
-        remedy = f"Correct --image; or import the image, or run {by_hand} with --creds{policy}"
+        remedy = (
+            f"Correct --image if the name is wrong. Otherwise import the image, or run {by_hand}"
+            f" with --creds{policy}"
+        )
         yield PreflightFinding(member, f"the runtime cannot pull {new.name}: {error}", remedy)
         return
     if runtime.find_image(new.name) is None:
@@ -114,7 +120,10 @@ def _check_version(member: str, new: NewImage, tagged: Version) -> PreflightFind
         return None
     problem = f"{new.name} is tagged as etcd {tagged.short}, not {wanted}"
     if new.implementation == KVORUM and tagged > new.version:
-        remedy = f"The Pod gets --emulated-version={wanted}, which `kubeadm upgrade` drops"
+        remedy = (
+            f"The Pod gets --emulated-version={wanted}, which `kubeadm upgrade` drops. To keep"
+            f" that version, pass an image of {wanted} with --image"
+        )
         return PreflightFinding(member, problem, remedy, blocks=False)
     return PreflightFinding(member, problem, f"Pass an image of {wanted} with --image")
 
@@ -126,10 +135,14 @@ def _check_content(member: str, new: NewImage, image: runtime.Image) -> Iterator
             yield from filter(None, [_check_version(member, new, tagged)])
         else:
             problem = f"no tag of {new.name} names a version of etcd"
-            yield Unchecked(member, problem, f"Make sure that it is {new.version.short}")
+            yield Unchecked(
+                member, problem, f"Make sure that the image has etcd {new.version.short}"
+            )
     if not image.spec:
         problem = f"the runtime does not report the configuration of {new.name}"
-        yield Unchecked(member, problem, f"Make sure that it is {NAMES[new.implementation]}")
+        yield Unchecked(
+            member, problem, f"Make sure that it is an image of {NAMES[new.implementation]}"
+        )
         return
     built_for, own = image.spec.get("architecture"), _ARCHITECTURES.get(platform.machine())
     if built_for and own and built_for != own:

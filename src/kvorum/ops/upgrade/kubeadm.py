@@ -176,7 +176,7 @@ class Kubeadm:
         try:
             self.write(old, keys, dry_run=True)
         except OperationError as error:
-            remedy = "Set KUBECONFIG to that of an administrator"
+            remedy = "Set KUBECONFIG to an administrator's kubeconfig file"
             findings.append(
                 PreflightFinding("", f"{CONFIG_MAP} cannot be changed: {error}", remedy)
             )
@@ -203,13 +203,15 @@ async def tell_kubeadm(
             if old.local is None:
                 return None
             if not kubeadm_keys(node.pod.image):
-                raise OperationError(f"kubeadm cannot name {node.pod.image}")
+                raise OperationError(f"kubeadm cannot name {node.pod.image} in its configuration")
             keys = old.keys_for(node.pod.image, is_stock=not node.runs_kvorum)
             if keys != old.keys:
                 await asyncio.to_thread(node.write, old, keys)
                 node = await Kubeadm.find(client, view, manifest) or node  # at its new revision
                 if (await asyncio.to_thread(node.read)).keys != keys:
-                    raise OperationError("the change was not kept")
+                    raise OperationError(
+                        "the change was not kept: the ConfigMap names another image"
+                    )
         except (OperationError, WireError) as error:
             await asyncio.sleep(RETRY_S)
             return str(error)

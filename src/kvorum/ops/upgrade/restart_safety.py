@@ -31,7 +31,7 @@ _EPHEMERAL: Final = {
     "kubernetes.io~empty-dir": "an emptyDir volume",
     "systemd-private-": "a directory of systemd's PrivateTmp",
 }
-_RESTART_FIRST: Final = "Remove it, and restart the member with its current binary"
+_RESTART_FIRST: Final = "Remove that setting, and restart the member with its current binary"
 
 
 async def check_restarts(
@@ -62,7 +62,9 @@ def check_restart(
         settings = settings_of(args, process)
     except (OSError, ValueError) as error:
         problem = f"its configuration file cannot be read: {error}"
-        yield PreflightFinding(label, problem, "A restart reads it again, so repair it")
+        yield PreflightFinding(
+            label, problem, "Repair the file, because the member reads it again when it restarts"
+        )
         return
     unit = unit_of(process) if process else None
     on_disk = unit_settings(*unit) if unit else {}
@@ -70,7 +72,7 @@ def check_restart(
         problem = f"with {setting.source}, a restart removes all other members"
         # Flags and variables may be taken from the running process, and a file is read again.
         yield PreflightFinding(
-            label, problem, "Remove it" if setting.is_in_file else _RESTART_FIRST
+            label, problem, "Remove that setting" if setting.is_in_file else _RESTART_FIRST
         )
     name = settings.get("name", Setting("default", "")).value
     data_dir = settings.get("data-dir", Setting(f"{name}.etcd", "the default data directory"))
@@ -91,7 +93,10 @@ def check_restart(
     is_known = process is not None or "data-dir" in settings
     if is_known and not keeps_directory and not data_dir.value.startswith("/"):
         problem = f"its data directory {data_dir.value} is a relative path"
-        advice = "Restart it in the same working directory, or it starts empty"
+        advice = (
+            "Restart the member in the same working directory. In any other, it starts without"
+            " its data"
+        )
         yield PreflightFinding(label, problem, advice, blocks=False)
 
 
@@ -105,9 +110,12 @@ def _check_paths(
         configured = process.resolve(setting.value + suffix)
         used = [path.parent for path in process.written(ending)]
         if not any(configured.exists() and configured.samefile(path) for path in used):
-            problem = f"{setting.source} ({setting.value}) does not lead to the files that it uses"
+            problem = (
+                f"{setting.source} ({setting.value}) does not lead to the files that the running"
+                " member uses"
+            )
             yield PreflightFinding(
-                label, problem, "It would start without its data; correct the path"
+                label, problem, "Correct the path, or the member would restart without its data"
             )
             return
         if kind := _ephemeral_storage(process, used[0]):
@@ -117,7 +125,11 @@ def _check_paths(
     for name, setting in settings.items():
         if _FILES.search(name) and setting.value and not process.resolve(setting.value).exists():
             problem = f"{setting.source} names {setting.value}, which no longer exists"
-            yield PreflightFinding(label, problem, "A restart reads it again, so restore it")
+            yield PreflightFinding(
+                label,
+                problem,
+                "Restore the file, because the member reads it again when it restarts",
+            )
 
 
 def _ephemeral_storage(process: Process, path: Path) -> str:
@@ -165,4 +177,4 @@ def check_disk_space(needs: Iterable[Need]) -> Iterator[PreflightFinding]:
             parts = " and ".join(
                 f"{format_size(one.size_bytes)} for {one.purpose}" for one in shared
             )
-            yield PreflightFinding("", problem, f"Its device needs {parts}")
+            yield PreflightFinding("", problem, f"Its device needs {parts}. Free some space there")

@@ -63,7 +63,7 @@ def find_unreadable(
         if not (path and (content := read_file(resolve(path)))):
             continue
         if _BLOCK_AFTER_BOM in content:
-            yield f"--{name}: {path} has a byte order mark (remove it)"
+            yield f"--{name}: {path} has a byte order mark (remove the mark)"
         elif problem := check(resolve(path), version):
             yield f"--{name}: {path} {problem}"
 
@@ -74,7 +74,7 @@ def _check_jwt_private_key(path: Path, version: Version) -> str:
     try:
         private_key_block(first.content)
     except ValueError:
-        return f"has a block {first.label} before the key (remove it)"
+        return f"has a block {first.label} before the key (remove that block)"
     return problem
 
 
@@ -102,7 +102,7 @@ def _check_jwt_public_key(path: Path, version: Version) -> str:
     if takes_pkcs1 and first.content == key.public_bytes(Encoding.DER, PublicFormat.PKCS1):
         return ""
     return (
-        f"begins with a block {first.label} that is no plain public key (it needs a PUBLIC KEY: "
+        f"begins with a block {first.label} that is not a plain public key (it needs a PUBLIC KEY: "
         "not compressed, with a named curve, and not for RSA-PSS)"
     )
 
@@ -110,7 +110,7 @@ def _check_jwt_public_key(path: Path, version: Version) -> str:
 def _check_authorities(path: Path, _: Version) -> str:
     for block in decode(read_file(path)):
         if not _certified_key(block.content):
-            return f"has a block {block.label} that is no certificate (remove it)"
+            return f"has a block {block.label} that is not a certificate (remove that block)"
     return ""
 
 

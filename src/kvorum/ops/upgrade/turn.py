@@ -24,7 +24,9 @@ from kvorum.ops.polling import poll_until
 LEASE_ID: Final = int.from_bytes(b"kvorum-r")
 TTL_S: Final = 15
 """How long a run that was killed keeps its turn."""
-_WAITING: Final = "another machine's run has the turn"
+_WAITING: Final = (
+    "another machine's run has the turn, and only one run at a time may check or restart members"
+)
 
 
 class Turns:
@@ -57,7 +59,10 @@ class Turns:
             self._has_seen_quorum = True
             return _WAITING
         except (NoSpaceError, CorruptClusterError):  # the way back must stay open
-            self._report("note: during an alarm, run this on one machine at a time")
+            self._report(
+                "note: during an alarm, runs on several machines cannot wait for each other, so"
+                " run this on one machine at a time"
+            )
         except NO_QUORUM as error:
             if self._has_seen_quorum:  # another run's restart may cost a small cluster the quorum
                 return _WAITING

@@ -72,9 +72,11 @@ async def compare_members(
                         verdict = Verdict.unknown(f"{reason}; this needs the root role")
                         return Comparison(verdict=verdict, is_denied=True)
     except TimeoutError:
-        reason = f"it took longer than {timeout_s:g} s"
+        reason = f"the comparison took longer than {timeout_s:g} s"
     if comparer.suspicion:
-        reason = f"{comparer.suspicion}, and the search for the key has not ended: {reason}"
+        reason = (
+            f"{comparer.suspicion}, and the search for the key that differs has not ended: {reason}"
+        )
     return Comparison(verdict=Verdict.unknown(reason))
 
 

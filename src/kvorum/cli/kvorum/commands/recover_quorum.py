@@ -112,7 +112,8 @@ def most_advanced(view: ClusterView) -> MemberView:
     }
     if not ranks:
         raise OperationError(
-            "no member reports its status; compare them with --data-dir and --dry-run"
+            "no member reports its status; stop the survivors, and compare them with --data-dir"
+            " and --dry-run"
         )
     return ranks[max(ranks)]
 

@@ -113,7 +113,10 @@ class Unpacker:
             if not is_its_own and not (isinstance(error, OSError) and error.errno is None):
                 raise
             if "matching keys" in str(error):
-                raise ConfigError(f"{name} is encrypted for another key") from None
+                raise ConfigError(
+                    f"{name} is encrypted for another key; pass the matching private key file with"
+                    " --age-identity"
+                ) from None
             raise _damaged(name, error) from None
 
 

@@ -82,5 +82,8 @@ def revisions_of(snapshot: Path) -> tuple[int, int]:
 
 
 def _damaged(store: Store, name: str, reason: str) -> CorruptionError:
-    advice = "`kvorum backup --verify --store=STORE` shows what is intact; choose with --backup"
+    advice = (
+        "`kvorum backup --verify --store=STORE` shows what is intact; choose an intact backup"
+        " with --backup"
+    )
     return CorruptionError(f"{store.url}/{name}", None, reason, advice)

@@ -43,7 +43,7 @@ async def _check(operation: Operation) -> None:
     findings += await check_restarts(operation, view, pending, local=False)
     if loss := await find_loss(operation, view):
         findings.append(
-            PreflightFinding("", loss.reason, f"To recover, {loss.instead} to `upgrade run`")
+            PreflightFinding("", loss.reason, f"Note that {loss.instead} to `upgrade run`")
         )
     blocked = any(finding.blocks for finding in findings)
     lines = [f"Upgrade order to {target.short}: {', '.join(one.label for one in pending)}"]
