@@ -41,7 +41,7 @@ Check = Callable[[], str | None]
 CHECK_INTERVAL_S: Final = 0.5
 QUOTA: Final = "quota"
 EXPORT_FIRST: Final = (
-    "Kvorum starts on its data directory as it is, and stock etcd after `etcdutl migrate"
+    "Kvorum can start on this data directory. To start stock etcd, first run `etcdutl migrate"
     " --data-dir=DIR --format=etcd`"
 )
 
@@ -102,7 +102,9 @@ class MemberRestart:
             if entry.is_restarting:
                 await self._wait_command()
                 if not is_up:
-                    self._report(f"  waiting for it. If needed, start it: {self._advice()}")
+                    self._report(
+                        f"  waiting for {entry.label}. If needed, start it. {self._advice()}"
+                    )
                 await self.rolling.wait(f"{entry.label} did not come back")
             return
         if entry.is_restarting and (is_up or is_wanted):
@@ -140,9 +142,12 @@ class MemberRestart:
         quota = await read_quota(invocation, new)
         sizes, earlier = sizes_of(new.status, quota), old.status.dbSizeQuota or quota
         if sizes.usage >= USAGE_MAX and sizes.usage > sizes_of(old.status, earlier).usage:
-            reason = f"converted, the database of {new.label} takes {sizes.usage:.0%} of its quota"
+            reason = (
+                f"after the conversion, the database of {new.label} takes {sizes.usage:.0%} of its"
+                " quota"
+            )
             if QUOTA not in invocation.checks.skipped:
-                raise OperationError(f"{reason}; it needs a larger --quota-backend-bytes")
+                raise OperationError(f"{reason}; the member needs a larger --quota-backend-bytes")
             invocation.checks.report_skipped(QUOTA, reason)
 
     async def _roll_back(self) -> bool:
@@ -203,7 +208,7 @@ class MemberRestart:
         """Return why a rollback is impossible or would do harm; empty if it is neither."""
         old = self.entry.old
         if self.swap.roll_back is None:
-            return "this command has not started it"
+            return "this command cannot start the member's old binary itself"
         if (version := await self._cluster_version()) and version > old.version:
             return f"the cluster version is {version.short}, so {old} would not start"
         view = await self.status()
@@ -226,15 +231,20 @@ class MemberRestart:
         ) from None
 
     def _down_advice(self) -> str:
-        return f"{self.entry.label} may be down. {self._where_to_look()}; {self._advice()}"
+        return f"{self.entry.label} may be down. {self._where_to_look()}. {self._advice()}"
 
     def _advice(self) -> str:
         if self.entry.new.implementation:
             return EXPORT_FIRST
-        return "its old binary starts on its data only until the last member has run the new one"
+        return (
+            "You can restart it with the old binary, unless every member has already run the new"
+            " one"
+        )
 
     def _where_to_look(self) -> str:
-        return "Check its server log" + ", or the kubelet's if it has none" * self.swap.is_pod
+        if self.swap.is_pod:
+            return "Check its server log, or the kubelet's log if the Pod has written none"
+        return "Check its server log"
 
     def _report(self, text: str) -> None:
         self.rolling.invocation.report_progress(text)
@@ -273,7 +283,8 @@ class MemberRestart:
             assert export is not None
             assert swap.roll_back is not None
             self._report(
-                f"  it has stopped without an export; exporting {export.directories.data_dir}"
+                f"  {self.entry.label} has stopped without an export to stock etcd's format;"
+                f" exporting {export.directories.data_dir}"
             )
             await _in_thread(partial(export.run, target.version))
             if swap.is_pod:  # the kubelet starts it again, after a back-off
@@ -284,7 +295,10 @@ class MemberRestart:
             else:
                 swap.roll_back()
             self.rolling.journal.save()
-        raise OperationError(f"something keeps starting Kvorum on the data of {self.entry.label}")
+        raise OperationError(
+            f"something keeps starting Kvorum on the data of {self.entry.label}, which undoes the"
+            " export for stock etcd. Make the member's supervisor start stock etcd instead"
+        )
 
     async def _watch(
         self, target: Target, check: Check | None, export: Export | None, wait_s: float
@@ -314,8 +328,10 @@ class MemberRestart:
             nonlocal awaited
             while not await needs_export():
                 try:
-                    if check and (now := await _in_thread(check)) and now != awaited:
-                        self._report(f"  waiting for {(awaited := now)}")
+                    stage = await _in_thread(check) if check else None
+                    if stage and stage != awaited:
+                        awaited = stage
+                        self._report(f"  waiting for {awaited}")
                 except OperationError as error:
                     if not await needs_export():  # which would explain the failure
                         raise OperationError(f"{failure} ({error})") from None
