@@ -58,6 +58,7 @@ nav:
       - concepts.md
       - migrating.md
       - kubernetes.md
+      - helm-from-bitnami.md
   - Set up:
       - clusters.md
       - sizing.md
@@ -69,6 +70,7 @@ nav:
       - console.md
       - backups.md
       - disaster-recovery.md
+      - helm-recovery.md
       - maintenance.md
       - upgrading.md
       - monitoring.md

@@ -1,4 +1,5 @@
-# docs/helm.md has the procedures. values.schema.json rejects any key that is not here.
+# docs/helm.md and docs/helm-recovery.md have the procedures.
+# values.schema.json rejects any key that is not here.
 
 # Choose these two at install: other names mean other claims, and so another cluster.
 # Gives a subchart its own selector, and the name RELEASE-NAMEOVERRIDE.

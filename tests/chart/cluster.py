@@ -21,13 +21,14 @@ from tests.chart.kubelet import NODE_ADDRESS, POD_NETWORK, ROOT, Kubelet, Pod, i
 from tests.kubernetes.control_plane import WAIT_S, ControlPlane
 from tests.network import namespace
 from tests.programs import run_merged
-from tests.runbook.transcript import DOCS, matches, steps_of
+from tests.runbook.transcript import DOCS, Step, matches, steps_of
 from tests.stock import require_helm, require_kubernetes, require_stock_36
 from tests.waiting import wait_until
 
 CONTROLLERS = """statefulset,replicaset,job,cronjob,disruption,endpointslice,persistentvolume-binder
     ,root-ca-cert-publisher"""
 PAGE = DOCS / "helm.md"
+PAGES = (PAGE, DOCS / "helm-recovery.md", DOCS / "helm-from-bitnami.md")
 NODES = ("a", "b", "c")
 COREFILE = """cluster.local {{
     bind {address}
@@ -43,6 +44,11 @@ COREFILE = """cluster.local {{
     }}
 }}
 """
+
+
+def documented_steps() -> list[Step]:
+    """Return the commands of the chart's pages, each with its heading and its output."""
+    return [step for page in PAGES for step in steps_of(page.read_text())]
 
 
 @contextmanager
@@ -169,8 +175,8 @@ class Operator:
         return done.stdout
 
     def follow(self, heading: str, part: slice = slice(None)) -> None:
-        """Run the commands of a section of docs/helm.md, and compare their output."""
-        steps = [step for step in steps_of(PAGE.read_text()) if step.heading == heading][part]
+        """Run the commands of a section of the chart's pages, and compare their output."""
+        steps = [step for step in documented_steps() if step.heading == heading][part]
         assert steps
         for step in steps:
             assert matches(step.shown, self.run(step.command)), step.command

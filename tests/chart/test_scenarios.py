@@ -1,4 +1,4 @@
-"""docs/helm.md, and the failures that the chart must survive, under steady writes.
+"""docs/helm*.md, and the failures that the chart must survive, under steady writes.
 
 The times that are printed (`pytest -rP`) are the page's figures. No test depends on them.
 """

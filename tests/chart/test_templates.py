@@ -17,8 +17,8 @@ from kvorum.ops.deploy.image_names import release_image_name
 from kvorum.ops.deploy.monitoring import alerts_text, dashboard_text
 from kvorum.ops.pod.release import REPLICAS_MAX
 from kvorum.proto.versions import DEFAULT_SERVER_VERSION
-from tests.chart.cluster import write_parent_chart
-from tests.runbook.transcript import DOCS, steps_of
+from tests.chart.cluster import documented_steps, write_parent_chart
+from tests.runbook.transcript import DOCS
 from tests.stock import require_helm
 
 CHART = DOCS.parent / "deploy/chart"
@@ -229,5 +229,5 @@ def test_bad_value_is_rejected_by_name(values, named):
 def test_scenarios_follow_every_section_of_the_page():
     files = map(Path(__file__).with_name, ("test_scenarios.py", "steps.py"))
     scenarios = "".join(file.read_text() for file in files)
-    headings = {step.heading for step in steps_of((DOCS / "helm.md").read_text())}
+    headings = {step.heading for step in documented_steps()}
     assert headings == set(re.findall(r'\.follow\("([^"]+)"', scenarios))

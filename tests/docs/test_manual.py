@@ -14,6 +14,7 @@ from tests.runbook.transcript import DOCS, PROCEDURE_PAGES, matches, steps_of
 
 TESTS = Path(__file__).parents[1]
 SHAPE = ("**When:**", "**It worked if**", "**If it did not:**")
+HELM_PAGES = ("helm.md", "helm-recovery.md", "helm-from-bitnami.md")
 
 SHOWN = """\
 ID                NAME  STATUS   ROLE
@@ -106,7 +107,7 @@ def test_every_command_block_is_run_and_its_output_checked(page: str) -> None:
     assert not [step.command for step in steps if step.shown and not re.search(r"\w", step.shown)]
 
 
-@for_each("page", [*PROCEDURE_PAGES, "kubernetes.md", "helm.md"])
+@for_each("page", [*PROCEDURE_PAGES, "kubernetes.md", *HELM_PAGES])
 def test_parts_of_a_procedure_are_in_order(page: str) -> None:
     """Each part is optional, so that none has to be filled with what belongs elsewhere."""
     for section in re.split(r"^## ", (DOCS / page).read_text(), flags=re.MULTILINE)[1:]:
@@ -131,3 +132,24 @@ def test_troubleshooting_has_every_alert_and_no_other() -> None:
     alerts = re.findall(r"alert: (\w+)", (DOCS.parent / "deploy/alerts.yaml").read_text())
     listed = re.findall(r"`((?:Etcd|Kvorum)[A-Z]\w+)`", (DOCS / "troubleshooting.md").read_text())
     assert sorted(listed) == sorted(alerts)
+
+
+@for_each(
+    ("page", "heading"),
+    [
+        ("deploying.md", "Passwords"),
+        ("helm.md", "Enlarge the volumes"),
+        ("helm.md", "Subcharts"),
+        ("kubernetes.md", "Other installers"),
+        ("security.md", "Lenient members"),
+        ("security.md", "Unpatched members"),
+    ],
+)
+def test_section_that_a_released_message_or_chart_names_exists(page: str, heading: str) -> None:
+    """Installed releases keep citing these, so a section that moves leaves its heading behind."""
+    assert re.search(rf"^#+ {heading}$", (DOCS / page).read_text(), re.MULTILINE)
+
+
+def test_helm_page_links_to_the_procedures_that_released_charts_expect_there() -> None:
+    introduction = (DOCS / "helm.md").read_text().partition("\n## ")[0]
+    assert not [page for page in HELM_PAGES[1:] if f"]({page})" not in introduction]
