@@ -389,6 +389,7 @@ def assert_settings_carried_over(operator, name, *, has_defaults):
 @pytest.mark.extended
 def test_snapshot_of_stock_etcd_with_rbac_is_moved(operator):
     install_bitnami(operator, "3.5", has_defaults=not operator.password)
+    operator.follow("Take a snapshot of a Bitnami release")
     operator.follow("Move from Bitnami's chart")
     assert_settings_carried_over(operator, "etcd", has_defaults=not operator.password)
     assert "Status: true" in operator.run("kubectl exec etcd-1 -- etcdctl auth status")

@@ -11,8 +11,8 @@ import pytest
 
 from tests.certificates import Certificates
 from tests.compat.releases import TODAY, Release
-from tests.servers import Server, free_port, start_server
 from tests.docs.test_examples import started
+from tests.servers import Server, free_port, start_server
 
 # A fragment with a bare `await` continues a page that has a client, and a key to read.
 AROUND_FRAGMENT = """
