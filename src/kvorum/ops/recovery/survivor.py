@@ -167,11 +167,12 @@ def _accept_database_alone(data_dir: Path, error: Exception, applied: int, check
         reason = str(error).removesuffix(f"; {getattr(error, 'advice', '')}")
     reason += (
         f".\nThe database (member/snap/db) ends at Raft index {applied}, and lacks any later "
-        "write: none after a clean stop, and usually the last 100 ms after a crash"
+        "write. After a clean stop it lacks none, and after a crash usually the last 100 ms"
     )
     if WAL_CHECK not in checks.skipped:
         text = (
-            f"{reason}.\nTo rescue that, with one more --from-data-dir for each other survivor: "
+            f"{reason}.\nTo restore from the database alone, run this command, and add a "
+            "--from-data-dir for each other survivor: "
             f"{rescue_command(data_dir)} --skip-check={WAL_CHECK}"
         )
         raise ConfigError(text) if is_missing else OperationError(text)
