@@ -145,7 +145,7 @@ async def test_time_at_which_the_service_was_cut_off_is_refused(tmp_path, monkey
         return source.snapshot(tmp_path).baseline.revision
 
     assert (revision_at(seen.end_ms), revision_at(late.end_ms)) == (known, known + 1)
-    with pytest.raises(ConfigError, match=f"disconnected.*Nearest: --to-revision={known}"):
+    with pytest.raises(ConfigError, match=f"disconnected.*Pass --to-revision={known}"):
         revision_at(late.end_ms - 30_000)
 
 
@@ -233,7 +233,7 @@ async def test_damaged_segment_names_the_nearest_point_that_restores(tmp_path):
     (segment,) = [one for one in backup.segments if one.first <= revision <= one.last]
     (store / backup.directory / segment.name).write_bytes(b"damaged")
     command = ["restore", f"--store={store}", f"--save-snapshot={snapshot}"]
-    answer_of(*command, *kvorum(*command).stderr.split("the nearest point is ")[1].split())
+    answer_of(*command, *kvorum(*command).stderr.split("nearest intact point, pass ")[1].split())
     assert keys_in(snapshot) == {b"key": b"value"}
 
 

@@ -327,7 +327,11 @@ def test_migrate_with_short_wait_warns_and_still_completes_the_rollback(tmp_path
         wait_until(lambda: is_bolt(database), lambda: run.text)
         kubelet.start_pod()
         assert run.process.wait(60) == FAILED
-        for text in ("may roll back a good Pod", "in 30 s (it was waiting for", "was rolled back"):
+        for text in (
+            "may roll back a good Pod",
+            "in 30 s (this command was waiting for",
+            "was rolled back",
+        ):
             assert text in run.text
 
 

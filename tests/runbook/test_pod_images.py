@@ -153,7 +153,7 @@ def test_pod_that_is_never_created_is_rolled_back_at_the_timeout(
         kubelet.delete_mirror_pod(run)
         kubelet.start_pod()
         assert run.process.wait(60) == FAILED
-        assert "in 600 s (it was waiting for the kubelet to start the new Pod" in run.text
+        assert "in 600 s (this command was waiting for the kubelet to start the new Pod" in run.text
         assert "It was rolled back" in run.text
     assert is_well(member.host, member.client_port)
 

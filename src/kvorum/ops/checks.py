@@ -17,10 +17,12 @@ class Checks:
     unchecked: list[str] = field(default_factory=list)
     """The checks that this run should have made, and could not."""
 
-    def refuse(self, name: str, reason: str, instead: str) -> None:
+    def refuse(
+        self, name: str, reason: str, instead: str, skip_if: str = "To go on regardless"
+    ) -> None:
         """Raise RefusedError for the failed check `name`, unless the operator skips it."""
         if name not in self.skipped:
-            raise RefusedError(reason, f"{instead}. To go on regardless, add --skip-check={name}")
+            raise RefusedError(reason, f"{instead}. {skip_if}, add --skip-check={name}")
         self.report_skipped(name, reason)
 
     def report_skipped(self, name: str, reason: str) -> None:

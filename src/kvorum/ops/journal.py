@@ -181,10 +181,10 @@ def _read(path: Path) -> Journal:
     try:
         with path.open("rb") as file:
             if os.fstat(file.fileno()).st_uid != os.geteuid():  # it names programs to run
-                raise ValueError("it belongs to another user")
+                raise ValueError("the file belongs to another user")
             document = json.load(file)
         if document["format"] > FORMAT:
-            raise ValueError("a later release has written it")
+            raise ValueError("a later release of Kvorum has written it")
         baseline = document["baseline"] and _baseline(document["baseline"])
         return Journal(
             path,

@@ -93,10 +93,11 @@ class RollingOperation:
             self.outliers |= removable
             comparison = await self._compare(view)
         if comparison.verdict.is_diverged or comparison.is_denied:
-            instead = "`kvorum doctor` names the remedy"
+            instead = "run `kvorum doctor`, which names the remedy"
             if comparison.is_denied:
                 instead = (
-                    "run it again, with the --user or certificate of a user with the root role"
+                    "run the command again, with the --user or certificate of a user with the root"
+                    " role"
                 )
             self.invocation.checks.refuse(DATA, _describe(comparison.verdict), instead)
             self._is_verifying = False
@@ -149,13 +150,17 @@ class RollingOperation:
         if reason:
             self.invocation.checks.refuse(
                 DATA_LOSS,
-                f"{reason} ({journal.path}, {journal.age} old)",
-                "this is expected if you have restored the cluster since. Otherwise check the"
-                f" cluster's data, and copy what it lacks from {journal.snapshot}",
+                f"{reason} (recorded in the journal {journal.path}, {journal.age} old)",
+                f"check the cluster's data, and copy what it lacks from {journal.snapshot}",
+                "If you have already restored the cluster, or accept the loss",
             )
         elif verdict is UNEXPLAINED:
             with self._checking("after an interrupted run"):
-                raise NotCheckedError(f"the earlier keys cannot be verified: {verdict.reason}")
+                raise NotCheckedError(
+                    "this command cannot verify that the keys from before that run are intact:"
+                    " their hash differs from the one that run recorded, and no compaction"
+                    " explains the difference"
+                )
         elif not verdict.is_same:
             self._report_unknown(verdict)
 
@@ -245,7 +250,10 @@ class RollingOperation:
         if any(member.id in witnesses for member in self._compared):
             # An only member is its own witness, so its hash must not have changed either.
             if is_alone and not losses and await self._has_other_hash(view, before, now):
-                raise NotCheckedError(f"the earlier keys cannot be verified: {UNEXPLAINED.reason}")
+                raise NotCheckedError(
+                    "this command cannot verify that the keys from before the step are intact:"
+                    f" {UNEXPLAINED.reason}"
+                )
             return _with_losses(SAME, losses)
         if witnesses and not losses:
             raise NotCheckedError(
@@ -332,8 +340,8 @@ class RollingOperation:
 
     def _report_unknown(self, verdict: Verdict) -> None:
         self.invocation.report_progress(
-            "note: the earlier keys cannot be compared with the current ones, because"
-            f" {verdict.reason}"
+            "note: the keys from before the step cannot be compared with the current ones,"
+            f" because {verdict.reason}"
         )
 
     async def look(self) -> ClusterView | str:

@@ -53,7 +53,7 @@ def test_name_is_checked_without_crictl(
         (NAME, "etcd", image(architecture="mips"), "blocker: .* built for mips"),
         (NAME, "kvorum", image(history="pip install kvorum"), "$"),
         (NAME, "kvorum", {"status": {}}, "not checked: .* does not report the configuration"),
-        (NAME, "etcd", ["no", "object"], "not checked: .* does not describe"),
+        (NAME, "etcd", ["no", "object"], "not checked: .* reports no details"),
         (DIGEST, "etcd", image(), "not checked: .* no tag"),
         (DIGEST, "etcd", image(tags=("etcd:stable", "etcd:3.5.1")), "blocker: .* etcd 3.5"),
         (DIGEST, "kvorum", image(is_kvorum=True), "$"),

@@ -115,7 +115,9 @@ def compare(
             f"the key {key!r} differs between {both} at revision {main_of(missing[0])}"
         )
     if peer_revision > revision or (is_caught_up and peer_revision != revision):
-        return Verdict.diverged(f"{both} have the revisions {revision} and {peer_revision}")
+        return Verdict.diverged(
+            f"{both} end at different revisions, {revision} and {peer_revision}"
+        )
     if not is_caught_up:
         keys = "compacted keys, " if compacted > peer_revision else ""
         return Verdict.unknown(

@@ -62,4 +62,7 @@ def verify_replay(original: Survivor, result: Path, index: int, *, has_entries: 
     if (applied := applied_index(result)) < index:
         problems.append(f"Raft index: expected {index}, found {applied}")
     if problems:
-        raise OperationError(f"the data changed when the WAL was applied: {'; '.join(problems)}")
+        raise OperationError(
+            "the result cannot be trusted, because the data changed when the WAL was applied:"
+            f" {'; '.join(problems)}"
+        )

@@ -110,8 +110,10 @@ def _pull(
         yield PreflightFinding(member, f"the runtime cannot pull {new.name}: {error}", remedy)
         return
     if runtime.find_image(new.name) is None:
-        problem = f"the runtime does not describe {new.name}, which it has pulled"
-        yield Unchecked(member, problem, f"See `crictl inspecti {shlex.quote(new.name)}`")
+        problem = f"the runtime has pulled {new.name}, but reports no details of that image"
+        yield Unchecked(
+            member, problem, f"Check the image with `crictl inspecti {shlex.quote(new.name)}`"
+        )
 
 
 def _check_version(member: str, new: NewImage, tagged: Version) -> PreflightFinding | None:
@@ -141,7 +143,7 @@ def _check_content(member: str, new: NewImage, image: runtime.Image) -> Iterator
     if not image.spec:
         problem = f"the runtime does not report the configuration of {new.name}"
         yield Unchecked(
-            member, problem, f"Make sure that it is an image of {NAMES[new.implementation]}"
+            member, problem, f"Make sure that --image names an image of {NAMES[new.implementation]}"
         )
         return
     built_for, own = image.spec.get("architecture"), _ARCHITECTURES.get(platform.machine())

@@ -138,7 +138,9 @@ class Kubeadm:
                 and int(metadata["resourceVersion"]) == self.stored.mod_revision
             )
         except (yaml.YAMLError, ValueError, LookupError, TypeError, AttributeError):
-            raise OperationError(f"it has no valid {_DOCUMENT}") from None
+            raise OperationError(
+                f"the ConfigMap has no valid {_DOCUMENT}; repair that entry"
+            ) from None
         if not is_own:
             raise OperationError("kubectl reaches another cluster; unset or correct KUBECONFIG")
         return Configuration(config_map, document, local)
@@ -162,7 +164,10 @@ class Kubeadm:
             old = self.read()
         except OperationError as error:
             old = None
-            remedy = "The run tries again after the last member, and fails if it cannot"
+            remedy = (
+                "The command tries again after it has restarted the last member, and fails if it"
+                " cannot update the ConfigMap then"
+            )
             findings.append(Unchecked("", f"{CONFIG_MAP} cannot be read: {error}", remedy))
         if old and old.local is None:
             return None
@@ -198,12 +203,18 @@ async def tell_kubeadm(
     async def look() -> str | None:
         try:
             if (node := await Kubeadm.find(client, view, manifest)) is None:
-                raise OperationError(f"no member runs as the Pod in {manifest}")
+                raise OperationError(
+                    f"no etcd member on this machine runs with the arguments in {manifest}; check"
+                    " that the kubelet has started that Pod"
+                )
             old = await asyncio.to_thread(node.read)
             if old.local is None:
                 return None
             if not kubeadm_keys(node.pod.image):
-                raise OperationError(f"kubeadm cannot name {node.pod.image} in its configuration")
+                raise OperationError(
+                    f"kubeadm cannot name {node.pod.image} in its configuration; name the image"
+                    f" {KUBEADM_RULE}"
+                )
             keys = old.keys_for(node.pod.image, is_stock=not node.runs_kvorum)
             if keys != old.keys:
                 await asyncio.to_thread(node.write, old, keys)
@@ -218,11 +229,12 @@ async def tell_kubeadm(
         report(f"{CONFIG_MAP} names {node.pod.image} ({describe_keys(keys)})")
         return None
 
+    failure = f"{CONFIG_MAP} could not be updated"
     if which("kubectl") is None:
-        raise OperationError("kubectl is not in PATH")
+        raise OperationError(f"{failure}, because kubectl is not in PATH")
     # The API server returns only some time after its etcd. Until then, any error may pass.
     report(f"updating {CONFIG_MAP}; waiting up to {wait_s:g} s for the API server")
-    await poll_until(look, wait_s, "kubectl did not succeed", lambda why: report(f"  {why}"))
+    await poll_until(look, wait_s, failure, lambda why: report(f"  {why}"))
 
 
 def describe_other_writers(manifest: Path, change: str, *, has_config_map: bool) -> str:

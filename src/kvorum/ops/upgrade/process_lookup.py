@@ -127,8 +127,12 @@ def find_process(cluster_id: int, member_id: int) -> Process | None:
         if ids in _wal_header(process)
     ]
     if len(processes) > 1:
-        pids = ", ".join(str(one.pid) for one in processes)
-        raise OperationError(f"several processes write a WAL of member {member_id:x}: {pids}")
+        pids = " and ".join(str(one.pid) for one in processes)
+        raise OperationError(
+            f"cannot tell which process is member {member_id:x}: PIDs {pids} each write a WAL with"
+            " its ID. One may run on a copy of the data directory. Stop the one that is not the"
+            " cluster's member, and run the command again"
+        )
     return processes[0] if processes else None
 
 

@@ -82,7 +82,7 @@ class MemberRestart:
             except (OperationError, OSError) as error:
                 if obstacle := await self._rollback_obstacle():
                     await self._give_up(error, obstacle)
-                self._report(f"{error}: rolling it back")
+                self._report(f"{error}: rolling {entry.label} back")
                 if await self._roll_back():
                     failures.append(error)
 
@@ -126,7 +126,10 @@ class MemberRestart:
         if obstacle := await self._rollback_obstacle():
             if await self._roll_forward(obstacle):
                 return
-            raise OperationError(f"{entry.label} is not rolled back: {obstacle}")
+            raise OperationError(
+                f"the interrupted restart of {entry.label} is not rolled back, because {obstacle}."
+                " See `kvorum doctor`, then run the same command again"
+            )
         self._report(f"  restarting it with {entry.old}, as before that run")
         is_rolled_back = await self._roll_back()
         # Stop here. Otherwise this run would go on to start the Pod that has just failed, and cause
@@ -190,8 +193,8 @@ class MemberRestart:
             await self._wait_for(entry.new, swap.check_exit, wait_s)
         except OperationError as error:
             raise OperationError(
-                f"{error}, and cannot be rolled back. {self._where_to_look()}. Then run the same"
-                " command again"
+                f"{error}, and cannot be rolled back. {self._where_to_look()}. Remove the cause,"
+                " and run the same command again"
             ) from None
         return True
 
@@ -222,12 +225,12 @@ class MemberRestart:
     async def _give_up(self, error: Exception, obstacle: str) -> NoReturn:
         label, failure, state = self.entry.label, str(error), self._down_advice()
         if await self._runs(self.entry.new):
-            state = "`kvorum doctor` names the remedy"
+            state = "Run `kvorum doctor`, which names the remedy"
             if isinstance(error, WaitTimeoutError):
                 failure = f"{label} is up, but the cluster is unhealthy: {error.reason}"
         raise OperationError(
-            f"{failure}. It is not rolled back: {obstacle}. {state}. Then run the same command"
-            " again"
+            f"{failure}. {label} is not rolled back, because {obstacle}. {state}. Then run the"
+            " same command again"
         ) from None
 
     def _down_advice(self) -> str:
@@ -243,8 +246,8 @@ class MemberRestart:
 
     def _where_to_look(self) -> str:
         if self.swap.is_pod:
-            return "Check its server log, or the kubelet's log if the Pod has written none"
-        return "Check its server log"
+            return "Check the member's server log, or the kubelet's log if the Pod has written none"
+        return "Check the member's server log"
 
     def _report(self, text: str) -> None:
         self.rolling.invocation.report_progress(text)
@@ -263,7 +266,7 @@ class MemberRestart:
 
     async def _wait_command(self) -> None:
         async def look() -> str | None:
-            return "it still runs" if self.swap.is_running() else None
+            return "its process still runs" if self.swap.is_running() else None
 
         await poll_until(look, self.rolling.wait_s, "--restart-command has not ended")
 
@@ -313,11 +316,13 @@ class MemberRestart:
 
         async def look() -> ClusterView | str:
             if isinstance(view := await self.rolling.look(), str):
-                return f"it was waiting for {awaited}; {view}" if awaited else view
+                return f"this command was waiting for {awaited}; {view}" if awaited else view
             member = view.member(self.entry.id)
             if member and not await target.is_run_by(self.rolling.invocation.client, member):
                 return (
-                    f"it was waiting for {awaited}" if awaited else "it still runs another binary"
+                    f"this command was waiting for {awaited}"
+                    if awaited
+                    else "it still runs another binary"
                 )
             return await self.rolling.look()  # the first may still have shown the old process
 

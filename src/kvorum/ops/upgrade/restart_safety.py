@@ -177,4 +177,6 @@ def check_disk_space(needs: Iterable[Need]) -> Iterator[PreflightFinding]:
             parts = " and ".join(
                 f"{format_size(one.size_bytes)} for {one.purpose}" for one in shared
             )
-            yield PreflightFinding("", problem, f"Its device needs {parts}. Free some space there")
+            yield PreflightFinding(
+                "", problem, f"That file system needs {parts}. Free some space there"
+            )

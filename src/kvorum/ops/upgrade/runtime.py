@@ -130,9 +130,9 @@ def run_tool(tool: str, *args: str, timeout_s: float, stdin: str = "") -> str:
             check=False,
         )
     except subprocess.TimeoutExpired:
-        raise OperationError(f"`{tool} {args[0]}` still ran after {timeout_s:g} s") from None
+        raise OperationError(f"`{tool} {args[0]}` did not finish in {timeout_s:g} s") from None
     except OSError as error:
-        raise OperationError(f"{tool}: {error.strerror}") from None
+        raise OperationError(f"cannot run {tool}: {error.strerror}") from None
     if done.returncode != 0:  # warnings come first
         reason = done.stderr.strip().rpartition("\n")[2]
         raise OperationError(reason or f"`{tool} {args[0]}` exited with {done.returncode}")

@@ -40,7 +40,12 @@ class Turns:
     @asynccontextmanager
     async def take(self) -> AsyncIterator[None]:
         """Wait until no other run checks or restarts the cluster, and keep the others waiting."""
-        await poll_until(self._grant, self._wait_s, "this run has not got its turn", self._report)
+        await poll_until(
+            self._grant,
+            self._wait_s,
+            "this run has not got its turn to check or restart members",
+            self._report,
+        )
         self._has_seen_quorum = True
         async with self._leases.keep_alive(LEASE_ID) as renewal:
             late_renewals = asyncio.create_task(self._renew_after(renewal))
@@ -67,7 +72,7 @@ class Turns:
             if self._has_seen_quorum:  # another run's restart may cost a small cluster the quorum
                 return _WAITING
             reason = f"the cluster accepts no writes: {reason_of(error)}"
-            raise RefusedError(reason, "`kvorum doctor` names the remedy") from None
+            raise RefusedError(reason, "run `kvorum doctor`, which names the remedy") from None
         return None
 
     async def _renew_after(self, renewal: KeepAlive) -> None:

@@ -18,7 +18,10 @@ from kvorum.ops.verify.key_digest import KeyDigest, read_digest
 from kvorum.ops.verify.verdict import SAME, Verdict
 
 HASH_S_MAX: Final = 600.0
-UNEXPLAINED: Final = Verdict.unknown("their hash has changed, although nothing was compacted since")
+UNEXPLAINED: Final = Verdict.unknown(
+    "the keys' hash differs from the one recorded before the step, and no compaction explains the"
+    " difference"
+)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -134,7 +137,7 @@ async def compare_keys(
         if is_comparable and before.hash is not None:
             return UNEXPLAINED
         return Verdict.unknown(
-            f"the hash of revision {revision} has changed, as after a compaction"
+            f"the hash of revision {revision} has changed, which a compaction may explain"
         )
     try:
         keys = await read_digest(client, member, revision, before.keys.block_keys)

@@ -243,7 +243,7 @@ async def test_step_that_leaves_an_only_member_alone_checks_its_hash_and_reads_n
             await rolling.begin(view := await fetch_cluster_status(client))
             await rolling.step(view, "compact", lambda: put_and_compact(client))
             await rolling.step(view, "put", lambda: client.kv.put(b"other", b""))
-            with pytest.raises(NotCheckedError, match="hash has changed"):
+            with pytest.raises(NotCheckedError, match="hash differs from the one"):
                 await rolling.step(view, "wait", lambda: asyncio.to_thread(damage_running, server))
 
 

@@ -128,7 +128,9 @@ def _extra(name: str) -> Any:
     try:
         return import_module(name)
     except ImportError:
-        raise ConfigError(f"{name} is missing; {install_hint('backup')}") from None
+        raise ConfigError(
+            f"the Python module {name} is missing; {install_hint('backup')}"
+        ) from None
 
 
 def _recipient(text: str) -> Any:
@@ -152,7 +154,9 @@ def _identities(path: Path) -> list[Any]:
     try:
         content = path.read_bytes()
     except OSError as error:
-        raise ConfigError(f"{path}: {(error.strerror or str(error)).lower()}") from None
+        raise ConfigError(
+            f"--age-identity {path}: {(error.strerror or str(error)).lower()}"
+        ) from None
     try:
         if b"PRIVATE KEY" in content:
             return [age.ssh.Identity.from_buffer(content)]
@@ -161,5 +165,5 @@ def _identities(path: Path) -> list[Any]:
         if keys:
             return [age.x25519.Identity.from_str(key) for key in keys]
     except age.IdentityError as error:
-        raise ConfigError(f"{path}: {error}") from None
+        raise ConfigError(f"--age-identity {path}: {error}") from None
     raise ConfigError(f"{path} has no private key; `age-keygen --output {path}` generates one")

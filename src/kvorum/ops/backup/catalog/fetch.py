@@ -25,7 +25,7 @@ def download(store: Store, name: str, expected_sha256: str, target: BinaryIO | N
         CorruptionError: its checksum does not start with `expected_sha256`.
     """
     if not digest_of(store, name, target).startswith(expected_sha256):
-        raise _damaged(store, name, "SHA-256 mismatch")
+        raise _damaged(store, name, "the file is damaged (SHA-256 mismatch)")
 
 
 @dataclass(frozen=True, slots=True)
@@ -57,7 +57,10 @@ class ChainReader:
                 self._append(segment.name, segment.sha256, path)
             except CorruptionError as error:
                 intact = max(segment.first - 1, base)
-                advice = f"the nearest point is --backup={directory} --to-revision={intact}"
+                advice = (
+                    "to restore the nearest intact point, pass"
+                    f" --backup={directory} --to-revision={intact}"
+                )
                 raise CorruptionError(error.path, error.offset, error.reason, advice) from error
         if segments and self.unpacker:
             reached = last_contiguous(path, max(segments[0].first - 1, base))

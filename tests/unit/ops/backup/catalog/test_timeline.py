@@ -65,7 +65,7 @@ def test_time_that_the_clock_skipped_is_refused() -> None:
 
 def test_time_that_two_chains_recorded_with_different_states_is_refused() -> None:
     ahead, later = backup("ahead", 10, 90_000, 20, 99_000), backup("later", 30, 1000, 40, 200_000)
-    with pytest.raises(ConfigError, match=r"twice. Nearest: --to-revision=10 or --to-revision=30"):
+    with pytest.raises(ConfigError, match=r"twice. Pass --to-revision=10 or --to-revision=30"):
         chosen(RestoreTarget(time_ms=95_000), ahead, later)
     assert chosen(RestoreTarget(time_ms=150_000), ahead, later) == "later"
 

@@ -42,9 +42,7 @@ async def _check(operation: Operation) -> None:
     findings = await upgrade_findings(operation, view, target)
     findings += await check_restarts(operation, view, pending, local=False)
     if loss := await find_loss(operation, view):
-        findings.append(
-            PreflightFinding("", loss.reason, f"Note that {loss.instead} to `upgrade run`")
-        )
+        findings.append(PreflightFinding("", loss.reason, f"First {loss.instead} to `upgrade run`"))
     blocked = any(finding.blocks for finding in findings)
     lines = [f"Upgrade order to {target.short}: {', '.join(one.label for one in pending)}"]
     if not pending:
