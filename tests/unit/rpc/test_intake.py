@@ -98,6 +98,26 @@ async def test_light_client_does_not_wait_for_a_round_of_busy_ones():
             assert len(methods.futures) - before < 2 * len(busy)  # a round has 6 of each
 
 
+async def test_flood_that_begins_with_small_requests_does_not_pass_for_light():
+    def send(queued, size):
+        def take_turn():
+            shared.take(queued)
+            shared.charge(INTAKE_S)
+            served.append(queued)
+
+        shared.put(queued, bytes(size), 1)
+        shared.request_turn(queued, take_turn)
+
+    shared, served = intake.Intake(reads_ahead=True), []
+    light, *flood = [intake.QueuedInput() for _ in range(101)]
+    for size in (10, 100):
+        for queued in flood:
+            send(queued, size)
+    send(light, 20)
+    await async_wait_until(lambda: len(served) == 101)
+    assert served == [light, *flood]
+
+
 async def test_busy_connection_makes_progress_beside_endless_light_ones():
     def keep_sending(kind, size):
         def take_turn():
