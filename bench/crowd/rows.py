@@ -6,6 +6,7 @@ import argparse
 import math
 import time
 from collections.abc import Callable, Generator, Iterator
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
 from dataclasses import dataclass
 from functools import partial
@@ -15,6 +16,7 @@ from tests.servers import Server, is_healthy
 from tests.waiting import wait_until
 
 from bench.crowd.clients import Crowd
+from bench.crowd.resources import LIMITED_TICK_S, accepted_connections
 from bench.crowd.trial import Trial
 from bench.results import Figures
 
@@ -170,7 +172,14 @@ def flood(trial: Trial, chosen: argparse.Namespace) -> Measured:
     figures: Figures = {"capacity, gets/s": capacity}
     with trial.footprint(figures), leases(crowd, figures), trial.cpu(figures):
         flags = {"gets": True, "key_space": 1, "rate": FLOOD_FACTOR * capacity, "seconds": FLOOD_S}
-        report = trial.load("overload", follower, FLOOD_CONNECTIONS, **flags)
+        connected = accepted_connections() + FLOOD_CONNECTIONS
+        with ThreadPoolExecutor(1) as thread:
+            job = thread.submit(trial.load, "overload", follower, FLOOD_CONNECTIONS, **flags)
+            # Under the limit, the flood's handshakes alone would take over a minute.
+            with trial.without_cpu_limit():
+                while accepted_connections() < connected and not job.done():
+                    time.sleep(LIMITED_TICK_S)
+        report = job.result()
         crowd.begin_epoch()
         figures |= shares(report, capacity, "gets")
     yield "flood", figures
