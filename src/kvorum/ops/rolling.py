@@ -157,9 +157,9 @@ class RollingOperation:
         elif verdict is UNEXPLAINED:
             with self._checking("after an interrupted run"):
                 raise NotCheckedError(
-                    "this command cannot verify that the keys from before that run are intact:"
-                    " their hash differs from the one that run recorded, and no compaction"
-                    " explains the difference"
+                    "this command cannot verify that the keys are intact. Their hash differs from"
+                    " the one in the interrupted run's journal, and no compaction explains the"
+                    " difference"
                 )
         elif not verdict.is_same:
             self._report_unknown(verdict)

@@ -64,5 +64,6 @@ def verify_replay(original: Survivor, result: Path, index: int, *, has_entries: 
     if problems:
         raise OperationError(
             "the result cannot be trusted, because the data changed when the WAL was applied:"
-            f" {'; '.join(problems)}"
+            f" {'; '.join(problems)}. If that happens again, use another survivor's data"
+            " directory, or restore a backup"
         )

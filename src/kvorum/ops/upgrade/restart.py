@@ -193,8 +193,8 @@ class MemberRestart:
             await self._wait_for(entry.new, swap.check_exit, wait_s)
         except OperationError as error:
             raise OperationError(
-                f"{error}, and cannot be rolled back. {self._where_to_look()}. Remove the cause,"
-                " and run the same command again"
+                f"{error}. The member cannot be rolled back. {self._where_to_look()}. Remove the"
+                " cause, and run the same command again"
             ) from None
         return True
 

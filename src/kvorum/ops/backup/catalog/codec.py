@@ -166,4 +166,7 @@ def _identities(path: Path) -> list[Any]:
             return [age.x25519.Identity.from_str(key) for key in keys]
     except age.IdentityError as error:
         raise ConfigError(f"--age-identity {path}: {error}") from None
-    raise ConfigError(f"{path} has no private key; `age-keygen --output {path}` generates one")
+    raise ConfigError(
+        f"--age-identity {path} has no private key; pass the file with the private key that matches"
+        " the --age-recipient of the backups"
+    )
