@@ -211,7 +211,7 @@ class MemberRestart:
         """Return why a rollback is impossible or would do harm; empty if it is neither."""
         old = self.entry.old
         if self.swap.roll_back is None:
-            return "this command cannot start the member's old binary itself"
+            return "kvorum cannot start the member's old binary itself"
         if (version := await self._cluster_version()) and version > old.version:
             return f"the cluster version is {version.short}, so {old} would not start"
         view = await self.status()
@@ -230,7 +230,7 @@ class MemberRestart:
                 failure = f"{label} is up, but the cluster is unhealthy: {error.reason}"
         raise OperationError(
             f"{failure}. {label} is not rolled back, because {obstacle}. {state}. Then run the"
-            " same command again"
+            " same kvorum command again"
         ) from None
 
     def _down_advice(self) -> str:
