@@ -99,3 +99,25 @@ def test_windows_of_a_burst_wait_for_no_fsync(sim, leads):
     assert log.last_index - log.committed >= 9 * WINDOW
     sim.run(0.3)
     assert {put.result() for put in puts} == {None}
+
+
+@pytest.mark.parametrize("sim", [Settings(voters=1)], indirect=True, ids=[""])
+def test_puts_on_an_only_member_share_the_fsync_of_a_membership_change(sim):
+    member = sim.leader
+    member.disk.latency_s = 0.2
+    sim.put(b"k")  # the first slow fsync is on the event loop
+    sim.settle()
+    log, (own,) = (
+        member.server.node.raw.raft.log,
+        sim.call("Cluster/MemberList", rpc.MemberListRequest()).members,
+    )
+    committed = log.committed
+    for method, request in (
+        ("KV/Put", new_put(sim)),
+        ("KV/Put", new_put(sim)),
+        ("Cluster/MemberUpdate", rpc.MemberUpdateRequest(ID=own.ID, peerURLs=own.peerURLs)),
+        ("KV/Put", new_put(sim)),
+    ):
+        sim.spawn(sim.client.call(method, request, member))
+        sim.run(0.01)
+    assert (log.committed, log.last_index) == (committed, committed + 4)
