@@ -24,8 +24,13 @@ RUNS = README_RUNS | {
     "loopback": f"production --no-failover --fsync-ms 0 --round-trip-ms 0 {_TWO}",
     "slow-fsync": f"production --no-failover --fsync-ms 10 {_TWO}",
     "slow-network": f"production --no-failover --round-trip-ms 30 {_TWO}",
-    "crowd": f"crowd --rounds 3 --rows failover,pause,lock,overload {_TWO}",
-    "large-crowd": f"crowd --rounds 1 --rows restart --agents 5000 {_TWO}",
+    "crowd": f"crowd --rounds 3 --rows failover,limited,pause,lock,renewals {_THREE}",
+    "overload": f"crowd --rounds 3 --rows overload,flood {_THREE}",
+    "large-crowd": (
+        "crowd --rounds 1 --rows restart --agents 7500 --timeout 150"
+        " previous={previous} archive={archive}"
+    ),
+    "idle": f"idle --rounds 3 {_THREE}",
     "size": (
         "database_size --rounds 1 --megabytes 60 --share 0.3 --sizes kubernetes:3000-8000,"
         f"kubernetes:4000-6000,100,1000,1950,2500,6060,10150,500-3000,4000-6000 {_TWO}"

@@ -9,7 +9,7 @@ import statistics
 from pathlib import Path
 
 from bench.arguments import ROOT
-from bench.figures.runs import ARCHIVE, PREVIOUS, PURE, README_RUNS, RESULTS, STOCK, read
+from bench.figures.runs import ARCHIVE, PREVIOUS, PURE, README_RUNS, RESULTS, RUNS, STOCK, read
 from bench.ratios import Ratio, number
 from bench.results import Result, markdown
 
@@ -71,7 +71,8 @@ ROWS = {
     "loopback": _VARIANT,
     "slow-fsync": _VARIANT,
     "slow-network": _VARIANT,
-    "crowd": _CROWD,
+    "crowd": f"^(?!overload).*({_CROWD}|renewals/s)",
+    "overload": "capacity,|served /|applied after|leases (lost|neither)",
     "large-crowd": f"{_CROWD}|CPU of the (members|load)|elections|peer",
     "relist": "time|memory|renewal",
     "single": r"put1: p50|^(?!put1:).*/s$|memory",
@@ -200,7 +201,7 @@ def of_run(name: str, page: Path) -> str:
     table = sizes() if name == "size" else result.table(shown_figures(name), servers)
     rounds = f"Medians of {len(result.rounds)} rounds" if result.rounds[1:] else "One round"
     link = os.path.relpath(RESULTS / f"{name}.json", page.parent)
-    previous = " PREVIOUS=PATH/etcd" if PREVIOUS in result.releases else ""
+    previous = " PREVIOUS=PATH/etcd" if PREVIOUS in RUNS[name] else ""
     return (
         f"{in_words(table)}\n\n[{rounds}]({link}). To renew: `make figures RUNS={name}{previous}`"
     )
