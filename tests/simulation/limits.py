@@ -86,6 +86,7 @@ SHRUNK = {
     "rpc.intake.INTAKE_S": (0.0,),
     "rpc.intake.READ_AHEADS_MAX": (1,),
     "rpc.intake.READ_AHEAD_BYTES_MAX": (0, 2_000),
+    "rpc.intake.SKIPPED_ITERATIONS": (0,),
     "rpc.intake.SLICE_BYTES": (300,),
     "rpc.listener.WRITE_BUFFER_BYTES_MAX": (1_000,),
     "rpc.services.lease.RUNNING_MAX": (1,),

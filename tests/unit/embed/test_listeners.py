@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from contextlib import AsyncExitStack
+from functools import partial
 from pathlib import Path
 
 import pytest
@@ -16,6 +17,7 @@ from kvorum.rpc import admission
 from kvorum.server.scheduling.time_budget import Background, call_in_turn
 from tests.servers import free_port
 from tests.unit.embed.test_member import ANY_PORT, config_of
+from tests.unit.rpc.test_intake import keep_saturated
 from tests.waiting import TIMEOUT_S, in_time
 
 
@@ -56,8 +58,9 @@ async def test_metrics_port_serves_probes_and_metrics(tmp_path: Path) -> None:
         await ask(url, "/livez")
 
 
-async def test_long_work_of_clients_holds_back_only_the_client_port(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+@pytest.mark.parametrize("backlog", ["long work", "unparsed requests"])
+async def test_backlog_of_clients_holds_back_only_the_client_port(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, backlog: str
 ) -> None:
     def work(owner: object) -> None:
         if owner in owners:
@@ -77,14 +80,19 @@ async def test_long_work_of_clients_holds_back_only_the_client_port(
     async with Member(config) as member, AsyncExitStack() as stack, asyncio.timeout(TIMEOUT_S):
         owners = {"a client", Background.COMPACTION}
         stack.callback(owners.clear)
-        for owner in owners:
-            work(owner)
+        work(Background.COMPACTION)
+        if backlog == "long work":
+            work("a client")
+            end_backlog = partial(owners.remove, "a client")
+        else:
+            intake = member._serving.client[0].intake
+            end_backlog = partial(intake.discard, keep_saturated(intake, []))
         clients = [await connect(member.client_urls[0]) for _ in range(count)]
         for url in (*peer_urls, *member.metrics_urls) * count:
             assert await (await connect(url)).readline()
         metrics = await ask(member.metrics_urls[0], "/metrics")
         assert "kvorum_client_connections_waiting 3\n" in metrics
-        owners.remove("a client")
+        end_backlog()
         for client in clients:
             assert b" 200 " in await client.readline()
 

@@ -109,6 +109,22 @@ async def test_crowd_waits_until_the_member_has_caught_up(member):
     await all_answered(waiting)
 
 
+async def test_window_stays_shut_if_a_backlog_begins_before_the_idle_iteration(monkeypatch):
+    def is_behind():
+        checks.append(None)
+        return len(checks) % 2 == 0
+
+    for clock in ("monotonic_s", "cpu_s"):
+        monkeypatch.setattr(admission, clock, lambda: 0.0)
+    checks, port = [], object()
+    window = admission.AdmissionWindow(is_behind, lambda _: True, lambda _: None)
+    for _ in range(WINDOW_MIN + 1):
+        window.add(admission.NewClient(None, None, port))
+    await async_wait_until(lambda: len(checks) > 10 or not window)
+    assert len(window) == 1
+    window.close(port)
+
+
 async def test_member_that_stays_behind_admits_the_newest(member):
     _, waiting = await member.queue(3 * WINDOW_MIN)
     while waiting:

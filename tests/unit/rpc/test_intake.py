@@ -118,6 +118,38 @@ async def test_flood_that_begins_with_small_requests_does_not_pass_for_light():
     assert served == [light, *flood]
 
 
+def keep_saturated(shared, turns):
+    """Use up the time of every iteration, and record each in `turns`. Returns the input."""
+
+    def take_turn():
+        turns.append(None)
+        shared.charge(INTAKE_S)
+        shared.request_turn(queued, take_turn)
+
+    queued = intake.QueuedInput()
+    take_turn()
+    return queued
+
+
+async def test_request_that_has_begun_takes_several_steps_for_each_turn_of_a_flood():
+    shared, turns = intake.Intake(reads_ahead=True), []
+    flood = keep_saturated(shared, turns)
+    for seed in seeds(20):
+        before, steps = len(turns), Random(seed).randint(1, 30)
+        for _ in range(steps):
+            await asyncio.sleep(0)
+        assert steps // 5 <= len(turns) - before <= steps // 5 + 1
+    shared.discard(flood)
+
+
+async def test_no_iteration_is_skipped_while_time_is_left():
+    shared = intake.Intake(reads_ahead=True)
+    for _ in range(10):
+        shared.charge(0.6 * INTAKE_S)
+        assert shared.has_time
+        await asyncio.sleep(0)
+
+
 async def test_busy_connection_makes_progress_beside_endless_light_ones():
     def keep_sending(kind, size):
         def take_turn():
