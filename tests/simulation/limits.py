@@ -116,7 +116,6 @@ SHRUNK = {
     "server.replication.node.UNCOMMITTED_ENTRIES_MAX": (1, 5),
     "server.replication.proposal_queue.ProposalLimits.count_max": (8,),
     "server.replication.proposal_queue.ProposalLimits.size_bytes_max": (8_000,),
-    "server.replication.proposal_queue.SMALL_WINDOW_MAX": (1,),
     "server.replication.proposal_queue.WINDOW_MAX": (1, 3),
     "server.replication.retention.GROWTH_BYTES_MIN": (10_000,),
     "server.replication.retention.RELEASE_DELAY_S": (2.0,),

@@ -7,7 +7,6 @@ same object, so a lookup costs one hash.
 from __future__ import annotations
 
 from collections.abc import Callable
-from math import inf
 
 from kvorum.clock import monotonic_s
 from kvorum.errors import (
@@ -40,10 +39,6 @@ class PendingTable:
 
     def has(self, data: bytes) -> bool:
         return data in self._by_data
-
-    def first_deadline_s(self) -> float:
-        """Return when the oldest proposal times out; infinite if there is none."""
-        return next(iter(self._by_data.values())).deadline_s if self._by_data else inf
 
     def add(self, data: bytes, proposal: Proposal) -> None:
         self._by_data[data] = proposal

@@ -21,19 +21,10 @@ from collections import deque
 from dataclasses import dataclass
 from typing import Final
 
-from kvorum.clock import monotonic_s
 from kvorum.errors import NotLeaderError, TooManyRequestsError
 from kvorum.server.replication.pending import PendingTable
 
 WINDOW_MAX: Final = 1024
-SMALL_WINDOW_MAX: Final = 128
-"""For a member that lacks CPU time, whose leader would take seconds to apply the large windows.
-
-On any other member it would only cost throughput over a long link.
-"""
-STALL_S: Final = 0.25
-DELAYED_S: Final = 1.0
-"""The window is small from an iteration of `STALL_S`, while any write is `DELAYED_S` old."""
 REOPEN_TICKS: Final = 5
 """A window also opens this often. The last one may be lost, and a long link has room for more."""
 
@@ -51,16 +42,13 @@ class ProposalQueue:
 
     Args:
         pending: the waiters of this member's own proposals.
-        timeout_s: how long they wait.
     """
 
-    def __init__(self, pending: PendingTable, timeout_s: float) -> None:
+    def __init__(self, pending: PendingTable) -> None:
         self.limits = ProposalLimits()
         self.batch: list[bytes] = []
         self.backlog: deque[bytes] = deque()
         """The proposals that wait for a window, oldest first."""
-        self._timeout_s = timeout_s
-        self._window_size = WINDOW_MAX
         self._window = WINDOW_MAX
         """What is left of it. 0 while there is a backlog."""
         self._window_index = 0
@@ -112,7 +100,7 @@ class ProposalQueue:
         has_own = len(self.batch) > len(self._forwarded)  # forwarded ones may never run out
         if has_own or not (is_leader or last_index != self._window_index):
             return False
-        self._window, self._window_index = self._window_size, last_index
+        self._window, self._window_index = WINDOW_MAX, last_index
         while self.backlog and self._window:
             data = self.backlog.popleft()
             if self._pending.awaited(data) is None:
@@ -120,7 +108,7 @@ class ProposalQueue:
             else:
                 self._window -= 1
                 self.batch.append(data)
-        return self._window < self._window_size
+        return self._window < WINDOW_MAX
 
     def add_forwarded(self, data: bytes, term: int, deadline_s: float) -> None:
         """Queue a follower's proposal. The follower fails it at `deadline_s`, or after `term`."""
@@ -164,16 +152,8 @@ class ProposalQueue:
         self._remove_first(count)
         return awaited
 
-    def on_stall(self, took_s: float) -> None:
-        """Note that the event loop was late by `took_s`."""
-        if took_s >= STALL_S:
-            self._window_size = SMALL_WINDOW_MAX
-
     def tick(self, now_s: float) -> None:
         self._drop_abandoned(now_s)
-        waited_s = monotonic_s() - (self._pending.first_deadline_s() - self._timeout_s)
-        if waited_s < DELAYED_S:
-            self._window_size = WINDOW_MAX
         self._ticks += 1
         if self._ticks % REOPEN_TICKS == 0:
             self._window_index = -1

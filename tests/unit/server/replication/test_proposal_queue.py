@@ -19,14 +19,14 @@ from tests.seeds import seeds
 pytestmark = pytest.mark.pure
 
 TIMEOUT_S = 5
-WINDOW_MAX, SMALL_WINDOW_MAX = 40, 10
+WINDOW_MAX = 40
 
 
 class Member:
     def __init__(self):
         self.now_s, self.last_index = 0, 0
         self.pending = PendingTable()
-        self.queue = ProposalQueue(self.pending, TIMEOUT_S)
+        self.queue = ProposalQueue(self.pending)
         self.proposals, self._ids = {}, itertools.count()
 
     def add(self, count):
@@ -46,10 +46,8 @@ class Member:
 @pytest.fixture
 def member(monkeypatch):
     monkeypatch.setattr(proposal_queue, "WINDOW_MAX", WINDOW_MAX)
-    monkeypatch.setattr(proposal_queue, "SMALL_WINDOW_MAX", SMALL_WINDOW_MAX)
     member = Member()
-    for module in (pending, proposal_queue):
-        monkeypatch.setattr(module, "monotonic_s", lambda: member.now_s)
+    monkeypatch.setattr(pending, "monotonic_s", lambda: member.now_s)
     return member
 
 
@@ -94,21 +92,6 @@ def test_write_with_a_short_deadline_is_not_overtaken(member):
     assert taken == added[: 40 * WINDOW_MAX]
 
 
-def test_window_is_small_from_a_stall_until_no_write_is_delayed(member):
-    added, taken = member.add(10 * WINDOW_MAX), member.iterate()
-    for _ in range(10):
-        member.now_s += 0.3
-        member.queue.on_stall(0.3)
-        member.queue.tick(member.now_s)
-        taken += (window := member.iterate())
-    assert len(window) == SMALL_WINDOW_MAX
-    assert taken == added[: len(taken)]
-    member.pending.expire(member.now_s + TIMEOUT_S)
-    member.queue.tick(member.now_s)
-    assert not member.iterate()
-    assert member.add(WINDOW_MAX) == member.iterate()
-
-
 def test_write_whose_deadline_has_passed_does_not_leave(member):
     added = member.add(2 * WINDOW_MAX)
     for data in added[::2]:
@@ -118,7 +101,7 @@ def test_write_whose_deadline_has_passed_does_not_leave(member):
     assert {type(member.proposals[data].error) for data in added[::2]} == {DeadlineError}
 
 
-def test_burst_after_a_pause_keeps_its_order_and_the_large_window(member):
+def test_burst_after_a_pause_keeps_its_order(member):
     burst, taken = [], []
     for _ in range(9):
         burst += member.add(WINDOW_MAX)
