@@ -127,6 +127,7 @@ def keep_saturated(shared, turns):
         shared.request_turn(queued, take_turn)
 
     queued = intake.QueuedInput()
+    shared.put(queued, bytes(8192), 1)
     take_turn()
     return queued
 
@@ -142,7 +143,25 @@ async def test_request_that_has_begun_takes_several_steps_for_each_turn_of_a_flo
     shared.discard(flood)
 
 
-async def test_no_iteration_is_skipped_while_time_is_left():
+async def test_few_light_clients_are_served_in_every_iteration_beside_a_flood():
+    def send(shared, size, served):
+        queued = intake.QueuedInput()
+        shared.put(queued, bytes(size), 1)
+        shared.request_turn(queued, lambda: served.append(shared.take(queued)))
+
+    for seed in seeds(20):
+        shared, served, rng = intake.Intake(reads_ahead=True), [], Random(seed)
+        flood = keep_saturated(shared, [])
+        for _ in range(rng.randrange(4)):
+            await asyncio.sleep(0)
+        for _ in range(100):
+            send(shared, rng.randint(20, 100), served)
+        await asyncio.sleep(0)
+        assert 4 <= len(served) <= 8
+        shared.discard(flood)
+
+
+async def test_no_iteration_is_short_while_time_is_left():
     shared = intake.Intake(reads_ahead=True)
     for _ in range(10):
         shared.charge(0.6 * INTAKE_S)
