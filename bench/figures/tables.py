@@ -141,7 +141,7 @@ def regressions(result: Result) -> list[str]:
     """Describe each figure in which the archive is worse than the previous release's."""
     found = []
     for figure in result.figures if PREVIOUS in result.releases else ():
-        sign = -1 if figure.endswith("/s") else 1
+        sign = -1 if figure.endswith("/s") or "served / capacity" in figure else 1
         if ratio := result.ratio(ARCHIVE, PREVIOUS, figure):
             if not ratio.is_about_equal and sign * (ratio.median - 1) > 0:
                 found.append(f"worse than the previous release: {figure}: {ratio}")

@@ -83,6 +83,12 @@ def test_timeout_of_the_previous_release_hides_no_regression():
     assert tables.regressions(result_of(archive=[40.0] * 6, previous=[math.inf] + [5.0] * 5))
 
 
+def test_higher_share_of_the_capacity_is_no_regression():
+    figure, low, high = "overload: served / capacity, last 20 s", [0.1] * 3, [0.6] * 3
+    assert not tables.regressions(result_of(figure, archive=high, previous=low))
+    assert tables.regressions(result_of(figure, archive=low, previous=high))
+
+
 def test_regression_is_published_even_if_the_table_of_its_run_omits_the_figure(monkeypatch):
     result = result_of("read p99, ms", archive=[2.0] * 6, previous=[1.0] * 6)
     monkeypatch.setattr(tables, "read", lambda name: result)
