@@ -195,6 +195,11 @@ def sizes() -> str:
     return markdown(rows)
 
 
+def cpu_of(result: Result) -> str:
+    """Return the machine's cores and CPU model, without trademark signs and clock rate."""
+    return re.sub(r"\((R|TM)\)| Processor| @ .*", "", result.facts["cpu"])
+
+
 def of_run(name: str, page: Path) -> str:
     result = read(name)
     servers = [one for one in result.releases if one != PREVIOUS or name not in README_RUNS]
@@ -202,9 +207,8 @@ def of_run(name: str, page: Path) -> str:
     rounds = f"Medians of {len(result.rounds)} rounds" if result.rounds[1:] else "One round"
     link = os.path.relpath(RESULTS / f"{name}.json", page.parent)
     previous = " PREVIOUS=PATH/etcd" if PREVIOUS in RUNS[name] else ""
-    return (
-        f"{in_words(table)}\n\n[{rounds}]({link}). To renew: `make figures RUNS={name}{previous}`"
-    )
+    source = f"[{rounds}]({link}), on {cpu_of(result)}."
+    return f"{in_words(table)}\n\n{source} To renew: `make figures RUNS={name}{previous}`"
 
 
 DERIVED = {"readme": readme, "previous": previous_release, "cores": cores}
