@@ -53,6 +53,7 @@ WORDS = {
     "watchers: peak": "peak",
     "limited:": "restart with a CPU limit:",
     "pause:": "paused follower:",
+    "overload: puts applied": "overload: time for which puts are still applied",
     "overload:": "overload of puts:",
     "flood:": "flood of gets:",
     "kubernetes:3000-8000 B:": "Kubernetes, Pods of 3 to 8 kB:",
@@ -196,8 +197,9 @@ def sizes() -> str:
 
 
 def cpu_of(result: Result) -> str:
-    """Return the machine's cores and CPU model, without trademark signs and clock rate."""
-    return re.sub(r"\((R|TM)\)| Processor| @ .*", "", result.facts["cpu"])
+    """Return the machine's cores and CPU model, without trademark signs and filler words."""
+    model = re.sub(r"\((R|TM)\)|\b(Processor|CPU)\b", "", result.facts["cpu"], flags=re.IGNORECASE)
+    return " ".join(model.split())
 
 
 def of_run(name: str, page: Path) -> str:
@@ -212,6 +214,12 @@ def of_run(name: str, page: Path) -> str:
 
 
 DERIVED = {"readme": readme, "previous": previous_release, "cores": cores}
+"""The tables that are computed from the README's runs."""
+
+
+def derived(name: str) -> str:
+    cpus = dict.fromkeys(cpu_of(read(run)) for run in README_RUNS)
+    return f"{DERIVED[name]()}\n\nMeasured on {' and '.join(cpus)}."
 
 
 def filled(page: Path) -> str:
@@ -219,6 +227,6 @@ def filled(page: Path) -> str:
 
     def block(match: re.Match[str]) -> str:
         start, name, end = match.groups()
-        return f"{start}\n{DERIVED[name]() if name in DERIVED else of_run(name, page)}\n\n{end}"
+        return f"{start}\n{derived(name) if name in DERIVED else of_run(name, page)}\n\n{end}"
 
     return BLOCK.sub(block, page.read_text())

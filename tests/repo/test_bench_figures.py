@@ -37,6 +37,18 @@ def test_each_run_has_one_result_file_and_one_table():
     assert all(map(tables.shown_figures, RUNS))
 
 
+@pytest.mark.parametrize(
+    ("model", "shown"),
+    [
+        ("Intel(R) Xeon(R) Processor @ 2.80GHz", "Intel Xeon @ 2.80GHz"),
+        ("Intel(R) Xeon(R) CPU           X5650  @ 2.67GHz", "Intel Xeon X5650 @ 2.67GHz"),
+        ("AMD Opteron(tm) Processor 6376", "AMD Opteron 6376"),
+    ],
+)
+def test_cpu_keeps_what_tells_it_from_others(model, shown):
+    assert tables.cpu_of(Result({}, {"cpu": f"2 cores of {model}"}, {}, [])).endswith(f"of {shown}")
+
+
 def test_readme_figures_are_of_the_same_releases():
     first, *others = (read(name).releases for name in README_RUNS)
     assert others == [first] * len(others)
