@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
+from itertools import combinations
 from pathlib import Path
 from unittest.mock import AsyncMock
 
@@ -20,7 +21,7 @@ from kvorum.errors import (
 )
 from kvorum.proto import entries
 from kvorum.proto.membership_pb2 import DowngradeInfoSetRequest
-from kvorum.proto.versions import Version
+from kvorum.proto.versions import EMULATED_MINORS, Version
 from kvorum.server.membership.downgrade import DowngradeManager
 from kvorum.server.membership.publish import Publisher
 from kvorum.server.server import EtcdServer
@@ -249,3 +250,13 @@ async def test_initial_cluster_version_is_a_v2_request_only_before_3_7(
             await announcer._agree()
     assert announcer._propose_v2.called == is_v2
     assert announcer._state.propose.called != is_v2
+
+
+@pytest.mark.parametrize(("old", "new"), list(combinations(EMULATED_MINORS, 2)))
+async def test_member_starts_at_every_older_cluster_version(
+    tmp_path: Path, old: str, new: str
+) -> None:
+    """A restored snapshot keeps its cluster version, and a backup is verified by the newest."""
+    for emulated in (old, new):
+        async with asyncio.timeout(30), running(tmp_path, emulated_version=emulated) as server:
+            assert server.state.cluster.version.short == emulated
