@@ -152,16 +152,15 @@ def _recipient(text: str) -> Any:
 def _identities(path: Path) -> list[Any]:
     age = _extra("pyrage")
     try:
-        content = path.read_bytes()
+        text = _decode(path.read_bytes())
     except OSError as error:
         raise ConfigError(
             f"--age-identity {path}: {(error.strerror or str(error)).lower()}"
         ) from None
     try:
-        if b"PRIVATE KEY" in content:
-            return [age.ssh.Identity.from_buffer(content)]
-        lines = content.decode(errors="replace").split()
-        keys = [line for line in lines if line.startswith(PRIVATE)]
+        if "PRIVATE KEY" in text:
+            return [age.ssh.Identity.from_buffer(text.encode())]
+        keys = [word for word in text.split() if word.startswith(PRIVATE)]
         if keys:
             return [age.x25519.Identity.from_str(key) for key in keys]
     except age.IdentityError as error:
@@ -170,3 +169,12 @@ def _identities(path: Path) -> list[Any]:
         f"--age-identity {path} has no private key; pass the file with the private key that matches"
         " the --age-recipient of the backups"
     )
+
+
+def _decode(content: bytes) -> str:
+    """Return the text of a key file in any Unicode encoding. Windows PowerShell writes UTF-16.
+
+    Keys are ASCII, to which UTF-16 and UTF-32 add only zeros. Byte order marks, which are inside a
+    file that was joined from several, have no ASCII byte.
+    """
+    return content.replace(b"\0", b"").decode("ascii", errors="ignore")

@@ -2,11 +2,19 @@ from __future__ import annotations
 
 import io
 import subprocess
+from itertools import product
 from pathlib import Path
 from shutil import which
 
 import pyrage
 import pytest
+from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
+from cryptography.hazmat.primitives.serialization import (
+    Encoding,
+    NoEncryption,
+    PrivateFormat,
+    PublicFormat,
+)
 
 from kvorum.errors import ConfigError, CorruptionError
 from kvorum.ops.backup.catalog.codec import Packer, Unpacker
@@ -54,6 +62,21 @@ def test_age_tool_reads_encrypted_file(key: tuple[str, Path]) -> None:
     words = ["age", "--decrypt", "--identity", str(path)]
     done = subprocess.run(words, input=packed, capture_output=True, check=True, timeout=30)
     assert unpacked(done.stdout, "x.zst") == CONTENT
+
+
+@pytest.mark.parametrize("kind", ["age", "ssh"])
+def test_key_file_is_read_in_any_unicode_encoding(kind: str, key: tuple[str, Path]) -> None:
+    recipient, path = key
+    text = path.read_text().partition("\n")[2]
+    if kind == "ssh":
+        pair = Ed25519PrivateKey.generate()
+        recipient = pair.public_key().public_bytes(Encoding.OpenSSH, PublicFormat.OpenSSH).decode()
+        text = pair.private_bytes(Encoding.PEM, PrivateFormat.OpenSSH, NoEncryption()).decode()
+    packed = Packer([recipient]).pack_bytes(b"rows")
+    encodings = "utf-8", "utf-16-le", "utf-16-be", "utf-32-le", "utf-32-be"
+    for encoding, mark, line_end in product(encodings, ("", "\ufeff"), ("\n", "\r\n")):
+        path.write_bytes((mark + text.replace("\n", line_end)).encode(encoding))
+        assert unpacked(packed, "x.zst.age", path) == b"rows"
 
 
 def test_wrong_key_is_rejected(key: tuple[str, Path], tmp_path: Path) -> None:
