@@ -121,12 +121,13 @@ class Transport:
 
     @property
     def cached_token(self) -> Metadata | None:
-        """The auth metadata for a call, or None if a login must come first."""
-        return self._token.cached
+        """The auth metadata for a call, or None if the call has to start a login."""
+        return None if self._token.is_suspect else self._token.cached
 
     async def close(self) -> None:
         """Close all connections. Calls in flight raise `ClientClosedError`."""
         await self._channels.close()
+        await self._token.close()
 
     def as_caller(self, token: str | None, *, require_leader: bool) -> Transport:
         """Return a transport on the same connections with another caller's token, for proxying."""
@@ -305,7 +306,7 @@ class Transport:
             await self._identify(endpoint, deadline)
         if self._token.has_user:
             await self._channels.connect(endpoint, deadline)
-        if (cached := self._token.cached) is not None:
+        if (cached := self.cached_token) is not None:
             return cached
         try:
             async with asyncio.timeout(deadline.left_s()) as limit:  # another call's login too

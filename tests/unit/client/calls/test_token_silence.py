@@ -15,6 +15,7 @@ from kvorum.errors import NoLeaderError
 from kvorum.proto import rpc_pb2 as rpc
 from tests.unit.client.calls.test_token import GuardedMember
 from tests.unit.client.fakes import Proxy, serving
+from tests.waiting import async_wait_until
 
 SHORT_S = 0.05
 
@@ -118,7 +119,7 @@ async def test_ignored_token_is_replaced(member, client, use):
     member.good.clear()
     async with asyncio.timeout(20):
         await use(client)
-        await client.kv.get(b"k")
+        await client.kv.get(b"k", timeout_s=None)
     assert member.tokens_count == 2
 
 
@@ -126,6 +127,7 @@ async def test_timeouts_cause_one_login_per_connection(member, client):
     for _ in range(3):
         await time_out(client)
         await client.maintenance.status()
+        await async_wait_until(lambda: client.transport.cached_token)
     assert member.tokens_count == 2
 
 
@@ -136,10 +138,52 @@ async def test_timeout_after_a_response_causes_no_login(member, client):
     assert member.tokens_count == 1
 
 
-@pytest.mark.parametrize(
-    "login", [AsyncMock(side_effect=NoLeaderError), pytest.param(hang, marks=pytest.mark.slow)]
-)
-async def test_serializable_read_without_a_quorum_keeps_its_token(member, client, login):
+async def serializable_read(client):
+    await client.kv.get(b"k", serializable=True, timeout_s=None)
+
+
+@pytest.mark.parametrize("use", [serializable_read, watch, keep_alive])
+@pytest.mark.parametrize("ends", [True, False], ids=["refused", "unanswered"])
+async def test_call_with_a_suspect_token_does_not_wait_for_the_login(member, client, use, ends):
+    login = AsyncMock(side_effect=NoLeaderError if ends else hang)
     member.unary[AUTHENTICATE.path] = login
     await time_out(client)
-    await client.kv.get(b"k", serializable=True, timeout_s=3)
+    async with asyncio.timeout(20):
+        await use(client)
+    await async_wait_until(lambda: login.called)
+    assert ends or not client.transport.cached_token, "the login has ended"
+
+
+async def test_close_ends_a_login_beside_the_calls(member, client):
+    member.unary[AUTHENTICATE.path] = hang
+    await time_out(client)
+    await client.maintenance.status()
+    await client.close()
+    assert "kvorum-login" not in {task.get_name() for task in asyncio.all_tasks()}
+
+
+async def test_login_that_ends_with_its_event_loop_is_repeated(member, client):
+    login, member.unary[AUTHENTICATE.path] = member.unary[AUTHENTICATE.path], hang
+    await time_out(client)
+    await asyncio.to_thread(asyncio.run, client.maintenance.status())
+    member.unary[AUTHENTICATE.path] = login
+    member.good.clear()
+    async with asyncio.timeout(20):
+        await read_without_deadline(client)
+
+
+async def test_silence_with_a_jwt_causes_no_login(member):
+    login = AsyncMock(return_value=rpc.AuthenticateResponse(token="header.claims.signature"))
+    member.unary[AUTHENTICATE.path] = login
+    async with (
+        serving(member),
+        Proxy(member.endpoint) as proxy,
+        Client(proxy.endpoint, user="u", password="pw") as client,
+    ):
+        await client.maintenance.status()
+        proxy.cut()
+        await client.maintenance.status()
+        await time_out(client)
+        assert client.transport.cached_token
+        await client.maintenance.status()
+    assert login.call_count == 1
