@@ -62,10 +62,6 @@ class HttpPeerApiClient:
         while self._pools:
             self._pools.popitem()[1].close()
 
-    def has_late_renewals(self) -> bool:
-        """Return whether the leader responds to renewals more slowly than they arrive."""
-        return any(pool.is_late for (_, kind), pool in self._pools.items() if kind == RENEWALS)
-
     async def members(self, urls: Sequence[str]) -> tuple[int, list[dict[str, Any]]]:
         """Fetch the cluster ID and the members' JSON records (`id`, `peerURLs`, …)."""
         response = await self._request(urls, "GET", "/members")

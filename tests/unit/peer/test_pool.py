@@ -470,35 +470,63 @@ async def test_response_for_another_lease_is_an_error():
             await call
 
 
+class Clock:
+    """The event loop's time, which only the test advances."""
+
+    def __init__(self, patch):
+        self.now_s = asyncio.get_running_loop().time()
+        patch.setattr(asyncio.get_running_loop(), "time", lambda: self.now_s)
+
+    async def run(self, ticks, lag_s):
+        for _ in range(ticks):
+            self.now_s += pool.TICK_S + lag_s
+            for _ in range(3):
+                await asyncio.sleep(0)
+
+
+async def spin_until(condition):
+    deadline_s = time.monotonic() + TIMEOUT_S
+    while not condition():
+        assert time.monotonic() < deadline_s
+        await asyncio.sleep(0)
+
+
 @pytest.mark.parametrize(
-    ("response_times_s", "connections"),
-    [((0.1, 0.12, 0.1), LIMIT), ((0.001, 0.12, 0.1), DIALS_MAX)],
-    ids=["long link", "slow leader"],
+    ("responses", "idle_s", "connections"),
+    [
+        pytest.param([(5, 0), (5, 0)], 0, LIMIT, id="long link"),
+        pytest.param([(0, 0), (5, 0), (5, 0)], 0, LIMIT, id="link gets slower"),
+        pytest.param([(1, 0), (9, 0), (2, 0), (8, 0)], 0, LIMIT, id="jitter"),
+        pytest.param([(30, 0.009)], 0, LIMIT, id="long work"),
+        pytest.param([(1, 3), (5, 0)], 0, LIMIT, id="one stall"),
+        pytest.param([(10, 0.1)], 3, LIMIT, id="starved earlier"),
+        pytest.param([(10, 0.1)], 0, DIALS_MAX, id="starved"),
+    ],
 )
-async def test_pool_grows_at_once_only_if_the_leader_is_not_slow(
-    dials, monkeypatch, response_times_s, connections
+async def test_dials_are_spaced_only_while_the_member_lacks_cpu_time(
+    dials, monkeypatch, responses, idle_s, connections
 ):
-    loop = asyncio.get_running_loop()
-    now_s = loop.time()
-
-    async def spin_until(condition):
-        deadline_s = time.monotonic() + TIMEOUT_S
-        while not condition():
-            assert time.monotonic() < deadline_s
-            await asyncio.sleep(0)
-
     async with crowded() as crowd:
         with monkeypatch.context() as patch:
-            patch.setattr(loop, "time", lambda: now_s)
-            for took_s in response_times_s:
+            clock = Clock(patch)
+            for ticks, lag_s in responses:
                 (call,) = crowd.renew(1)
                 await spin_until(lambda: crowd.held)
-                now_s += took_s
+                await clock.run(ticks, lag_s)
                 crowd.respond(0)
                 await call
+            if idle_s:
+                await clock.run(round(idle_s / pool.TICK_S), 0)
             crowd.renew(2 * LIMIT)
             await spin_until(lambda: len(crowd.held) >= connections)
             assert dials.started.total() == connections
-            assert not crowd.client.has_late_renewals()
+            await clock.run(round(3 / pool.TICK_S), 0)
         await async_wait_until(lambda: len(crowd.held) == LIMIT)
-        await async_wait_until(crowd.client.has_late_renewals)
+
+
+async def test_idle_pool_does_not_measure_the_lag():
+    async with asking() as (leader, requests):
+        await requests.lease_renew([leader.url], 1)
+        (idle,) = requests._pools.values()
+        await async_wait_until(lambda: idle._ticking is None)
+        assert idle.is_connected

@@ -1,8 +1,12 @@
 """The admission window on real sockets, with clocks that only the test advances."""
 
 import asyncio
+import math
 import socket
+import time
+from functools import partial
 from random import Random
+from unittest.mock import Mock
 
 import pytest
 
@@ -12,12 +16,16 @@ from kvorum.rpc.acceptor import Acceptor
 from kvorum.rpc.admission import (
     CPU_S_PER_CLIENT,
     CYCLE_S,
+    NEW_CLIENTS_MAX,
+    NEW_CPU_S,
     OVERDUE_S,
     WAIT_S_MAX,
     WINDOW_MAX,
     WINDOW_MIN,
 )
+from kvorum.rpc.intake import QueuedInput
 from kvorum.rpc.listener import Listener, bind
+from kvorum.server.scheduling.time_budget import Background, call_in_turn, has_steps_of
 from kvorum.tls.handshakes import HANDSHAKE, Secured
 from tests.seeds import seeds
 from tests.unit.rpc.test_acceptor import Client, answer
@@ -29,7 +37,7 @@ only_tls = pytest.mark.parametrize("member", ["tls"], indirect=True)
 
 
 class Member:
-    """A listener that is behind until the test says otherwise."""
+    """A listener whose clients all have long work, until the test says otherwise."""
 
     now_s = cpu_s = 0.0
     is_behind = True
@@ -38,7 +46,9 @@ class Member:
     async def start(self, has_tls):
         self.port, self.sockets = bind("127.0.0.1", 0), []
         log, self.events = recording_log()
-        self.acceptor = Acceptor(log, CONNECTIONS_MAX, is_behind=lambda: self.is_behind)
+        self.acceptor = Acceptor(
+            log, CONNECTIONS_MAX, has_long_work=lambda owner: self.is_behind or has_steps_of(owner)
+        )
         secured = {self.port: Secured(None, allows_plain=True)} if has_tls else {}
         self.listener = Listener(
             [self.port],
@@ -54,6 +64,18 @@ class Member:
     async def answer(self, request):
         self.executed += 1
         return await answer(request)
+
+    def keep_busy(self, schedule):
+        """Fill all of the loop's time, with steps that are queued through `schedule`."""
+
+        def step():
+            until_s = time.monotonic() + 0.001
+            while time.monotonic() < until_s:
+                pass
+            if self.port.fileno() >= 0:
+                schedule(step)
+
+        schedule(step)
 
     def ask(self, count):
         clients = [Client(self.port) for _ in range(count)]
@@ -80,13 +102,29 @@ async def member(request, monkeypatch):
     member = Member()
     monkeypatch.setattr(admission, "monotonic_s", lambda: member.now_s)
     monkeypatch.setattr(admission, "cpu_s", lambda: member.cpu_s)
-    monkeypatch.setattr("kvorum.rpc.listener.monotonic_s", lambda: member.now_s)
     await member.start(request.param == "tls")
     yield member
     if member.port.fileno() >= 0:
         await member.listener.stop()
     for client in member.sockets:
         client.close()
+
+
+@pytest.fixture
+def polls(monkeypatch):
+    """Return a function that waits until the window has been polled three more times."""
+    times, poll = [], admission.AdmissionWindow._poll
+
+    def counted(window, since_s):
+        times.append(since_s)
+        poll(window, since_s)
+
+    async def wait():
+        times.clear()
+        await async_wait_until(lambda: len(times) >= 3)
+
+    monkeypatch.setattr(admission.AdmissionWindow, "_poll", counted)
+    return wait
 
 
 async def all_answered(clients):
@@ -109,20 +147,58 @@ async def test_crowd_waits_until_the_member_has_caught_up(member):
     await all_answered(waiting)
 
 
-async def test_window_stays_shut_if_a_backlog_begins_before_the_idle_iteration(monkeypatch):
-    def is_behind():
-        checks.append(None)
-        return len(checks) % 2 == 0
+@pytest.mark.parametrize("work", ["old client", "small requests", *Background])
+async def test_work_for_others_does_not_keep_the_window_shut(member, work):
+    member.is_behind = False
+    await all_answered(member.ask(1))
+    (old,) = member.listener.connections
+    member.cpu_s += NEW_CPU_S + 0.1
+    if work == "small requests":
+        member.keep_busy(asyncio.get_running_loop().call_soon)
+    else:
+        member.keep_busy(partial(call_in_turn, owner=old.owner if work == "old client" else work))
+    await all_answered(member.ask(3 * WINDOW_MIN + 20))
 
+
+async def test_each_busy_new_client_holds_the_window_for_its_own_cpu_time(member, polls):
+    _, waiting = await member.queue(40)
+    for connection in list(member.listener.connections)[:2]:
+        member.keep_busy(partial(call_in_turn, owner=connection.owner))
+    member.is_behind = False
+    member.cpu_s += 1.5 * CPU_S_PER_CLIENT
+    await polls()
+    assert member.acceptor.waiting_count == len(waiting)
+    member.cpu_s += CPU_S_PER_CLIENT
+    await all_answered(waiting[-2 * WINDOW_MIN :])
+
+
+@pytest.mark.parametrize("where", ["read", "queued"])
+async def test_input_of_a_new_client_keeps_the_window_shut(member, polls, where):
+    _, waiting = await member.queue(1)
+    connection = next(iter(member.listener.connections))
+    queued = connection._queued = QueuedInput()
+    if where == "read":
+        connection._received_s = math.inf
+    else:
+        member.listener.intake.put(queued, b"request", 0.0)
+    member.is_behind = False
+    await polls()
+    assert member.acceptor.waiting_count == 1
+    connection._received_s = 0.0
+    member.listener.intake.discard(queued)
+    await all_answered(waiting)
+
+
+async def test_poll_looks_at_a_bounded_number_of_clients(monkeypatch):
     for clock in ("monotonic_s", "cpu_s"):
         monkeypatch.setattr(admission, clock, lambda: 0.0)
-    checks, port = [], object()
-    window = admission.AdmissionWindow(is_behind, lambda _: True, lambda _: None)
+    has_long_work = Mock(return_value=False)
+    window = admission.AdmissionWindow(lambda: iter(()), has_long_work, lambda _: True, Mock())
+    for _ in range(NEW_CLIENTS_MAX + 10):
+        window.on_connected(Mock(has_input=lambda _: False))
     for _ in range(WINDOW_MIN + 1):
-        window.add(admission.NewClient(None, None, port))
-    await async_wait_until(lambda: len(checks) > 10 or not window)
-    assert len(window) == 1
-    window.close(port)
+        window.add(admission.NewClient(None, None, None))
+    assert (len(window), has_long_work.call_count) == (0, NEW_CLIENTS_MAX)
 
 
 async def test_member_that_stays_behind_admits_the_newest(member):
@@ -150,6 +226,15 @@ async def test_client_that_connects_for_each_request_never_waits(member):
         (client,) = member.ask(1)
         assert await client.is_answered()
         client.socket.close()
+
+
+async def test_clients_of_earlier_windows_pass_their_places_on(member):
+    first, waiting = await member.queue(3 * WINDOW_MIN)
+    member.now_s += OVERDUE_S + 0.1
+    await all_answered(waiting[-WINDOW_MIN:])
+    for client in first:
+        client.socket.close()
+    await all_answered(waiting[:WINDOW_MIN])
 
 
 async def test_tcp_probes_of_a_load_balancer_use_up_no_window(member):

@@ -46,7 +46,7 @@ from kvorum.server.options import ServerOptions
 from kvorum.server.replication.applied_index import AppliedIndex
 from kvorum.server.replication.proposals import Proposals
 from kvorum.server.replication.snapshot_trigger import SnapshotTrigger
-from kvorum.server.scheduling.time_budget import Background, call_in_turn
+from kvorum.server.scheduling.time_budget import Background, call_in_turn, has_steps_of
 from kvorum.storage.buckets import META, STORAGE_VERSION
 
 STORAGE_VERSION_SINCE: Final = Version(3, 6)
@@ -257,6 +257,10 @@ class State:
         for key in keys:
             writer.delete_range(key, None)
         writer.end()
+
+    def has_long_work_for(self, client: object) -> bool:
+        """Return whether a client has long work queued, or a watcher that is catching up."""
+        return has_steps_of(client) or self.hub.is_catching_up(client)
 
     # Unsynced watchers.
 

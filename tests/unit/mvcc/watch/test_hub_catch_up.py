@@ -275,3 +275,16 @@ def test_catch_up_of_connections_with_many_watchers_still_shares_reads(run: Run)
     run.until(run.is_synced, 10 * PASS_ROUNDS)
     assert run.passes() < 3 * 2, "a sweep in the first lane, two in the second; unshared, 20"
     run.check_events()
+
+
+@pytest.mark.parametrize("limits", [LIMITS, ONLY_SWEEPS], ids=["lookup", "sweep"])
+def test_only_the_connection_of_a_lagging_watcher_is_catching_up(limits: WatchLimits) -> None:
+    with member(limits) as m:
+        for number in range(300):
+            m.put(b"%d" % number)
+        m.client(connection="synced").create(b"1")
+        m.client(connection="lagging").create(b"1", start_revision=1)
+        names = ["synced", "lagging", "without a watch"]
+        assert list(filter(m.hub.is_catching_up, names)) == ["lagging"]
+        m.catch_up()
+        assert not m.hub.is_catching_up("lagging")
