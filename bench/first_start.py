@@ -39,7 +39,7 @@ def timed_start(server: Server) -> Figures:
     wait_until(lambda: is_healthy(server.client_port), server.log_text, interval_s=0.01)
     return {
         "time, ms": (time.monotonic() - started_s) * 1000,
-        "CPU, ms": sum(Members([server], [], {}).thread_cpu_us().values()) / 1000,
+        "CPU, ms": sum(Members([server], [], {}, []).thread_cpu_us().values()) / 1000,
     }
 
 

@@ -9,6 +9,7 @@ import shutil
 import subprocess
 from collections.abc import Iterator
 from contextlib import contextmanager
+from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
@@ -103,15 +104,21 @@ def interactive(
             process.kill()
 
 
+@dataclass(frozen=True, slots=True)
+class Link:
+    relay: subprocess.Popen[str]
+
+    def set_round_trip(self, round_trip_ms: float, jitter: float) -> None:
+        """Delays then vary by up to the share `jitter`."""
+        print(round(round_trip_ms * 1e6), jitter, file=self.relay.stdin, flush=True)
+
+
 @contextmanager
-def relay(program: Path, port: int, target: str, round_trip_ms: float) -> Iterator[None]:
+def relay(program: Path, port: int, target: str, round_trip_ms: float) -> Iterator[Link]:
     """Forward a local port to `target`, over a link with that round-trip time."""
-    flags: dict[str, object] = {"listen": f"127.0.0.1:{port}", "round_trip": f"{round_trip_ms}ms"}
-    with subprocess.Popen(_command(program, "relay", target, flags)) as process:
-        try:
-            yield
-        finally:
-            process.kill()
+    flags = {"listen": f"127.0.0.1:{port}", "round_trip": f"{round_trip_ms}ms"}
+    with interactive(program, "relay", target, **flags) as process:
+        yield Link(process)
 
 
 def start_ready_probe(program: Path, target: str, seconds: float) -> subprocess.Popen[str]:

@@ -26,7 +26,7 @@ from tests.slow_disk import SlowDisk
 from tests.waiting import wait_until
 
 from bench.arguments import DELAY_MS, SERVERS, between, commands_of, run
-from bench.loadgen import LoadError, build, load, relay, start_beside
+from bench.loadgen import Link, LoadError, build, load, relay, start_beside
 from bench.results import Figures
 from bench.rounds import add_round_flags, run_rounds
 from bench.secured import certificates
@@ -43,6 +43,7 @@ class Members:
     servers: list[Server]
     metrics_ports: list[int]
     client_flags: dict[str, object]
+    links: list[Link]
 
     def metric(self, index: int, name: str) -> float:
         url = f"http://127.0.0.1:{self.metrics_ports[index]}/metrics"
@@ -87,10 +88,11 @@ def three_members(
             for name in ("m1", "m2", "m3")
         ]
         ports = [free_port() for _ in servers]
+        links = []
         urls = {server.name: server.peer_url for server in servers}
         for server in servers if round_trip_ms else ():
             port, target = free_port(), f"127.0.0.1:{server.peer_port}"
-            relays.enter_context(relay(program, port, target, round_trip_ms))
+            links.append(relays.enter_context(relay(program, port, target, round_trip_ms)))
             urls[server.name] = f"https://127.0.0.1:{port}"
         flags.append("--initial-cluster=" + ",".join(map("=".join, urls.items())))
         try:
@@ -103,7 +105,7 @@ def three_members(
                 server.start()
             wait_until(lambda: all(map(is_healthy, ports)), f"{command}: not healthy", timeout_s=60)
             tls = {"cacert": certs.ca, "cert": certs.client.cert, "key": certs.client.key}
-            yield Members(servers, ports, {**tls, "clients": WORKERS})
+            yield Members(servers, ports, {**tls, "clients": WORKERS}, links)
         finally:
             for server in servers:
                 if server.process is not None:

@@ -73,7 +73,7 @@ def anonymous_mib(pids: list[int]) -> float:
 def cpu_s(server: Server) -> tuple[float, float]:
     """Return the CPU time of the server, and that of the load generators that have ended."""
     times = os.times()
-    server_us = sum(Members([server], [], {}).thread_cpu_us().values())
+    server_us = sum(Members([server], [], {}, []).thread_cpu_us().values())
     return server_us / 1e6, times.children_user + times.children_system
 
 

@@ -10,14 +10,17 @@ import itertools
 import resource
 import sys
 import time
+from collections.abc import Sequence
 from contextlib import closing
+from functools import partial
 from pathlib import Path
 
 from tests.certificates import Certificates
 from tests.servers import ServerError
 
 from bench.arguments import between, commands_of, run
-from bench.crowd.rows import ROWS, Measured, RampUpError
+from bench.crowd.healthy import BACKGROUNDS, DISTURBANCES, HEALTHY, cells
+from bench.crowd.rows import ROWS, Measured, RampUpError, Row
 from bench.crowd.trial import new_trial
 from bench.loadgen import LoadError, build
 from bench.results import Figures
@@ -31,21 +34,26 @@ SIZES = {
     "--waiters": (1000, "lock"),
     "--holders": (50, "overload and flood"),
     "--leases": (500, "renewals"),
+    "--healthy-clients": (800, HEALTHY),
 }
 
 
-def row_names(text: str) -> list[str]:
+def names_among(known: Sequence[str], text: str) -> list[str]:
     names = text.split(",")
-    if unknown := [name for name in names if name not in ROWS]:
-        raise argparse.ArgumentTypeError(f"{unknown[0]!r} is not one of {', '.join(ROWS)}")
-    return [name for name in ROWS if name in names]
+    if unknown := [name for name in names if name not in known]:
+        raise argparse.ArgumentTypeError(f"{unknown[0]!r} is not one of {', '.join(known)}")
+    return [name for name in known if name in names]
 
 
 def new_parser() -> argparse.ArgumentParser:
     parser = argparse.ArgumentParser(prog="python -m bench.crowd", description=__doc__)
     add = parser.add_argument
     add("servers", nargs="*", metavar="NAME[=COMMAND]", default=["stock 3.6", "compiled"])
-    add("--rows", type=row_names, default=list(ROWS), help=f"of {','.join(ROWS)}")
+    rows, axes = [*ROWS, HEALTHY], [*BACKGROUNDS, *DISTURBANCES]
+    about = f"of {','.join(rows)} (default: all but {HEALTHY})"
+    add("--rows", type=partial(names_among, rows), default=list(ROWS), help=about)
+    about = f"only these backgrounds and disturbances of {HEALTHY}: {','.join(axes)}"
+    add("--cells", type=partial(names_among, axes), default=[], help=about)
     add_round_flags(parser)
     for flag, (size, rows) in SIZES.items():
         add(flag, type=between(1, 20_000), default=size, help=f"in {rows} (default: {size})")
@@ -64,34 +72,41 @@ def new_parser() -> argparse.ArgumentParser:
     return parser
 
 
-def cores_of(row: str, chosen: argparse.Namespace) -> float:
-    return ROWS[row].cores if chosen.cpu_limit is None else float(chosen.cpu_limit)
+def rows_of(chosen: argparse.Namespace) -> dict[str, Row]:
+    rows = {name: ROWS[name] for name in chosen.rows if name in ROWS}
+    return rows | cells(chosen.cells) if HEALTHY in chosen.rows else rows
+
+
+def cores_of(row: Row, chosen: argparse.Namespace) -> float:
+    return row.cores if chosen.cpu_limit is None else float(chosen.cpu_limit)
 
 
 def conditions(chosen: argparse.Namespace) -> list[str]:
     keys = "RSA 2048" if chosen.rsa else "ECDSA P-256"
     lines = [f"mTLS for clients and peers; members have {keys} keys, clients ECDSA P-256"]
-    for row in chosen.rows:
+    for name, row in rows_of(chosen).items():
         limit = f"{cores:g} cores per member" if (cores := cores_of(row, chosen)) else "none"
-        lines.append(f"{row}: {ROWS[row].about.format_map(vars(chosen))}; CPU limit: {limit}")
+        lines.append(f"{name}: {row.about.format_map(vars(chosen))}; CPU limit: {limit}")
     return lines
 
 
 def measure(
-    program: Path, command: str, certs: Certificates, row: str, chosen: argparse.Namespace
+    program: Path, command: str, certs: Certificates, name: str, chosen: argparse.Namespace
 ) -> Measured:
+    row = rows_of(chosen)[name]
     with new_trial(
         program,
         command,
         certs,
         cores=cores_of(row, chosen),
-        round_trip_ms=ROWS[row].round_trip_ms,
+        round_trip_ms=row.round_trip_ms,
+        fsync_ms=row.fsync_ms,
         timeout_s=chosen.timeout,
     ) as trial:
         try:
-            yield from ROWS[row].measure(trial, chosen)
+            yield from row.measure(trial, chosen)
         except RampUpError as error:
-            yield row, error.figures
+            yield name, error.figures
 
 
 def measure_round(
@@ -100,7 +115,7 @@ def measure_round(
     """Return each server's figures, and the rows that failed."""
     found: dict[str, Figures] = {name: {} for name in commands}
     done, failed = set(), []
-    for row, name in itertools.product(chosen.rows, commands):
+    for row, name in itertools.product(rows_of(chosen), commands):
         if (row, name) in done:  # it shared another row's cluster
             continue
         began_s = time.monotonic()
@@ -121,6 +136,8 @@ def measure_round(
 def main() -> None:
     parser = new_parser()
     chosen = parser.parse_args()
+    if chosen.cells and HEALTHY not in chosen.rows:
+        parser.error(f"--cells needs --rows {HEALTHY}")
     commands = commands_of(chosen.servers, parser)
     # The members inherit this limit, and need a file for each client.
     _, files_max = resource.getrlimit(resource.RLIMIT_NOFILE)

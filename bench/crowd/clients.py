@@ -25,6 +25,10 @@ class Counters:
     turns: int
     term: int
     connections: int
+    succeeded: int
+    failed: int
+    """Writes and background calls that began after the command `count`."""
+    background: int
 
 
 @dataclass(slots=True)
@@ -35,12 +39,12 @@ class Crowd:
     epoch_began_s: float = 0.0
 
     def counters(self) -> Counters:
-        return self._ask("counters")
+        return self.command("counters")
 
     def begin_epoch(self) -> Counters:
         """Make every client show anew that it is served, and that its lease lives."""
         self.epoch_began_s = time.monotonic()
-        return self._ask("epoch")
+        return self.command("epoch")
 
     def wait(self, condition: Callable[[Counters], bool], since_s: float) -> float:
         """Return the time from `since_s` until the condition holds; infinite after the timeout."""
@@ -67,7 +71,8 @@ class Crowd:
     def wait_settled(self) -> float:
         return self.wait(lambda now: now.settled == self.size, self.epoch_began_s)
 
-    def _ask(self, command: str) -> Counters:
+    def command(self, command: str) -> Counters:
+        """See `runCrowd` in `loadgen/crowd.go`."""
         assert self.process.stdout is not None
         print(command, file=self.process.stdin, flush=True)
         if not (line := self.process.stdout.readline()):

@@ -213,6 +213,8 @@ class Row:
     """A template for the options."""
     cores: float = 0
     round_trip_ms: float = 0
+    fsync_ms: float = 0
+    """0: the real disk."""
 
 
 AGENTS = f"{{agents:,}} agents with {WATCHES} watches, TTL {AGENT_TTL_S} s"

@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import os
+import shlex
+import tempfile
 from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager
 from dataclasses import dataclass
@@ -11,6 +13,7 @@ from typing import Any
 
 from tests.certificates import Certificates
 from tests.servers import LOG_TAIL_CHARS, Server, ServerError
+from tests.slow_disk import SlowDisk
 from tests.waiting import wait_until
 
 from bench.crowd.clients import Crowd
@@ -25,6 +28,7 @@ class Trial:
     program: Path
     members: Members
     meters: list[Meter]
+    disk: SlowDisk | None
     timeout_s: float
     _stack: ExitStack
     _crowd: Crowd | None = None
@@ -106,11 +110,18 @@ def new_trial(
     *,
     cores: float,
     round_trip_ms: float,
+    fsync_ms: float,
     timeout_s: float,
 ) -> Iterator[Trial]:
-    with three_members(program, command, certs, round_trip_ms) as members, ExitStack() as stack:
+    with ExitStack() as stack:
+        disk = None
+        if fsync_ms:
+            folder = stack.enter_context(tempfile.TemporaryDirectory())
+            disk = SlowDisk(Path(folder, "fsync"), fsync_ms / 1000)
+            command = f"{shlex.join(disk.command())} {command}"
+        members = stack.enter_context(three_members(program, command, certs, round_trip_ms))
         meters = [stack.enter_context(metered(server, cores)) for server in members.servers]
-        yield Trial(program, members, meters, timeout_s, stack)
+        yield Trial(program, members, meters, disk, timeout_s, stack)
         for server in members.servers:
             if server.returncode is not None:
                 tail = server.log_text()[-LOG_TAIL_CHARS:]

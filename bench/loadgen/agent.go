@@ -6,6 +6,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/api/v3/mvccpb"
 	clientv3 "go.etcd.io/etcd/client/v3"
 	"go.etcd.io/etcd/client/v3/concurrency"
@@ -45,6 +46,9 @@ func (a *agent) start(ctx context.Context, isWaiter bool) {
 	}
 	go a.holdLease(ctx, a.putKey)
 	go a.callInEachEpoch(ctx)
+	if a.crowd.writeEvery > 0 {
+		go a.keepWriting(ctx)
+	}
 	for n, prefix := range a.crowd.prefixes {
 		go a.listAndWatch(ctx, prefix, &a.watched[n])
 	}
@@ -77,6 +81,17 @@ func (a *agent) callInEachEpoch(ctx context.Context) {
 		case <-a.wake:
 		case <-due:
 		}
+	}
+}
+
+func (a *agent) keepWriting(ctx context.Context) {
+	put := func(ctx context.Context, conn *grpc.ClientConn) error {
+		request := &pb.PutRequest{Key: []byte(a.key + "/status"), Value: []byte("ready")}
+		_, err := pb.NewKVClient(conn).Put(ctx, request, grpc.WaitForReady(true))
+		return err
+	}
+	for range time.Tick(a.crowd.writeEvery) {
+		a.crowd.calls.call(ctx, a.crowd.balancer, a.client, callTimeout, put)
 	}
 }
 

@@ -33,14 +33,17 @@ type crowd struct {
 	agents    []*agent
 	prefixes  []string
 	ttl       int64
-	readEvery time.Duration
 	firstTerm int64
+	calls     caller
+
+	readEvery, writeEvery time.Duration
 
 	epoch, lost, turns, queued atomic.Int64
 }
 
 // runCrowd responds to each line of its input with a line of counters, until the input ends.
-// The line "epoch" also begins an epoch.
+// The line "epoch" also begins an epoch, "background" starts the background, "count" begins to count
+// the calls, and after "connect" each call has a connection of its own.
 func runCrowd(ctx context.Context, args []string) (*report, error) {
 	flags, c := newFlags("crowd", 0, 0)
 	ttl := flags.Int64("ttl", 60, "seconds to live of each client's lease")
@@ -48,6 +51,9 @@ func runCrowd(ctx context.Context, args []string) (*report, error) {
 	lock := flags.Bool("lock", false, "the clients take turns on one lock")
 	ramp := flags.Duration("ramp", 0, "the clients start evenly within this time")
 	readEvery := flags.Duration("read-every", 0, "each client reads a key this often; 0: once in each epoch")
+	writeEvery := flags.Duration("write-every", 0, "each client puts a key this often, without a retry")
+	backgroundName := flags.String("background", "none", "long work for other clients: lists, replays, maintenance or backup")
+	busyMember := flags.String("busy-member", "", "host:port that gets the background, and the clients of a dead --endpoint")
 	flags.Parse(args)
 	// Scanning the stacks of all clients takes CPU time from the members.
 	debug.SetGCPercent(400)
@@ -55,6 +61,7 @@ func runCrowd(ctx context.Context, args []string) (*report, error) {
 	if err != nil {
 		return nil, err
 	}
+	balancer.fallback = *busyMember
 	// All watches wait for the observer's write, so its backoff must not be what is measured.
 	observer, err := balancer.client(grpc.WithConnectParams(grpc.ConnectParams{
 		Backoff:           backoff.Config{BaseDelay: observerTick, Multiplier: 1, MaxDelay: observerTick},
@@ -63,8 +70,16 @@ func runCrowd(ctx context.Context, args []string) (*report, error) {
 	if err != nil {
 		return nil, err
 	}
-	all := &crowd{balancer: balancer, observer: observer, ttl: *ttl, readEvery: *readEvery}
+	all := &crowd{balancer: balancer, observer: observer, ttl: *ttl, readEvery: *readEvery, writeEvery: *writeEvery}
 	if all.firstTerm, err = raftTerm(ctx, observer); err != nil {
+		return nil, err
+	}
+	chosen, ok := backgrounds[*backgroundName]
+	if !ok {
+		return nil, fmt.Errorf("unknown --background %q", *backgroundName)
+	}
+	startBackground, err := chosen.connect(ctx, &all.calls, *busyMember)
+	if err != nil {
 		return nil, err
 	}
 	all.epoch.Store(1)
@@ -87,8 +102,15 @@ func runCrowd(ctx context.Context, args []string) (*report, error) {
 	}
 	lines, output := bufio.NewScanner(os.Stdin), json.NewEncoder(os.Stdout)
 	for lines.Scan() {
-		if lines.Text() == "epoch" {
+		switch lines.Text() {
+		case "epoch":
 			all.beginEpoch(ctx)
+		case "background":
+			startBackground()
+		case "count":
+			all.calls.isCounting.Store(true)
+		case "connect":
+			all.calls.connectsForEach.Store(true)
 		}
 		if err := output.Encode(all.counters()); err != nil {
 			return nil, err
@@ -210,5 +232,7 @@ func (c *crowd) counters() map[string]int64 {
 	return map[string]int64{
 		"served": served, "settled": settled, "term": term, "lost": c.lost.Load(),
 		"turns": c.turns.Load(), "queued": c.queued.Load(), "connections": c.balancer.opened.Load(),
+		"succeeded": c.calls.succeeded.Load(), "failed": c.calls.failed.Load(),
+		"background": c.calls.background.Load(),
 	}
 }

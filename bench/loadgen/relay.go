@@ -1,10 +1,15 @@
 package main
 
 import (
+	"bufio"
 	"bytes"
 	"context"
 	"flag"
+	"fmt"
+	"math/rand"
 	"net"
+	"os"
+	"sync/atomic"
 	"syscall"
 	"time"
 )
@@ -20,6 +25,27 @@ type chunk struct {
 	due  time.Time
 }
 
+// A link delays each chunk by half the round trip, give or take that share of it.
+type link struct {
+	roundTrip time.Duration
+	jitter    float64
+}
+
+func (l *link) delay() time.Duration {
+	return time.Duration(float64(l.roundTrip) / 2 * (1 + l.jitter*(2*rand.Float64()-1)))
+}
+
+// readChanges takes lines with a round trip in nanoseconds and a jitter from the standard input.
+func readChanges(current *atomic.Pointer[link]) {
+	for lines := bufio.NewScanner(os.Stdin); lines.Scan(); {
+		var next link
+		if _, err := fmt.Sscan(lines.Text(), &next.roundTrip, &next.jitter); err != nil {
+			panic(err)
+		}
+		current.Store(&next)
+	}
+}
+
 // runRelay forwards TCP connections with a delay in each direction, until it is interrupted.
 // It needs neither root nor the kernel's netem.
 func runRelay(ctx context.Context, args []string) (*report, error) {
@@ -28,6 +54,9 @@ func runRelay(ctx context.Context, args []string) (*report, error) {
 	address := flags.String("listen", "", "host:port to listen on")
 	roundTrip := flags.Duration("round-trip", 0, "twice the delay")
 	flags.Parse(args)
+	var current atomic.Pointer[link]
+	current.Store(&link{roundTrip: *roundTrip})
+	go readChanges(&current)
 	listener, err := net.Listen("tcp", *address)
 	if err != nil {
 		return nil, err
@@ -45,13 +74,13 @@ func runRelay(ctx context.Context, args []string) (*report, error) {
 			near.Close()
 			continue
 		}
-		go forward(near, far, *roundTrip/2)
-		go forward(far, near, *roundTrip/2)
+		go forward(near, far, &current)
+		go forward(far, near, &current)
 	}
 }
 
 // forward copies one direction of a connection. Its end closes the other direction too.
-func forward(from, to net.Conn, delay time.Duration) {
+func forward(from, to net.Conn, current *atomic.Pointer[link]) {
 	chunks := make(chan chunk, relayChunks)
 	go func() {
 		defer close(chunks)
@@ -61,7 +90,7 @@ func forward(from, to net.Conn, delay time.Duration) {
 			if err != nil {
 				return
 			}
-			chunks <- chunk{bytes.Clone(buffer[:count]), time.Now().Add(delay)}
+			chunks <- chunk{bytes.Clone(buffer[:count]), time.Now().Add(current.Load().delay())}
 		}
 	}()
 	for next := range chunks {

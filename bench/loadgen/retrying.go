@@ -21,8 +21,10 @@ const callTimeout = 5 * time.Second
 // endpoints in its configuration, clientv3 would connect to every member.
 type balancer struct {
 	members []string
-	tls     *tls.Config
-	opened  atomic.Int64
+	// fallback, if any, is dialed when no member accepts.
+	fallback string
+	tls      *tls.Config
+	opened   atomic.Int64
 }
 
 func newBalancer(endpoints string) (*balancer, error) {
@@ -33,8 +35,15 @@ func newBalancer(endpoints string) (*balancer, error) {
 func (b *balancer) open(ctx context.Context, _ string) (net.Conn, error) {
 	var dialer net.Dialer
 	var failures error
+	var addresses []string
 	for _, n := range rand.Perm(len(b.members)) {
-		conn, err := dialer.DialContext(ctx, "tcp", b.members[n])
+		addresses = append(addresses, b.members[n])
+	}
+	if b.fallback != "" {
+		addresses = append(addresses, b.fallback)
+	}
+	for _, address := range addresses {
+		conn, err := dialer.DialContext(ctx, "tcp", address)
 		if err == nil {
 			b.opened.Add(1)
 			return conn, nil

@@ -9,7 +9,7 @@ import sys
 
 import pytest
 from bench import arguments, production, run
-from bench.crowd.__main__ import conditions, new_parser
+from bench.crowd.__main__ import conditions, new_parser, rows_of
 
 
 @pytest.mark.parametrize(
@@ -57,6 +57,20 @@ def test_crowd_states_its_conditions(words, unlimited):
     text = "\n".join(conditions(new_parser().parse_args(["--agents=5000", *words])))
     assert "5,000 agents" in text
     assert (text.count("TTL"), text.count("CPU limit: none")) == (8, unlimited)
+
+
+@pytest.mark.parametrize(
+    ("words", "count"),
+    [
+        ([], 0),
+        (["--rows=healthy"], 25),
+        (["--rows=healthy", "--cells=lists"], 5),
+        (["--rows=healthy", "--cells=link,lists,none"], 2),
+    ],
+)
+def test_healthy_row_runs_only_the_named_cells(words, count):
+    rows = rows_of(new_parser().parse_args(words))
+    assert sum(name.startswith("healthy") for name in rows) == count
 
 
 def test_sigterm_runs_the_cleanup():
