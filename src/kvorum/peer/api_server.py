@@ -57,6 +57,9 @@ _PROMOTE_TEXT: Final[dict[type[WireError], str]] = {
 }
 """Error texts that differ from those sent to clients."""
 
+NOT_JOINED: Final = HttpResponse(503, b"the member has not joined its cluster yet\n")
+"""Another joining member believes the first response. After an error it asks the next member."""
+
 
 class PeerApiService:
     """The peer port's endpoints other than Raft's."""
@@ -119,10 +122,14 @@ class PeerApiService:
         return HttpResponse(200, _json(self._info.versions()), JSON)
 
     def _members(self) -> HttpResponse:
+        if not self._info.has_joined():
+            return NOT_JOINED
         members = [member_json(member) for member in self._info.members()]
         return HttpResponse(200, _json(members) + b"\n", JSON)
 
     def _downgrade_enabled(self) -> HttpResponse:
+        if not self._info.has_joined():
+            return NOT_JOINED
         return HttpResponse(200, _json(self._info.downgrade_enabled()), "text/plain")
 
     async def _promote(self, word: str, token: bytes | None) -> HttpResponse:

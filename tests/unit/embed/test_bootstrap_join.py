@@ -169,3 +169,23 @@ async def test_start_can_be_cancelled_while_urls_are_compared(tmp_path: Path, zo
     start = asyncio.create_task(resolve_initial_cluster(config, Security(config, NO_LOG), NO_LOG))
     await async_wait_until(lambda: zone.asked)
     assert start.cancel()
+
+
+async def test_join_skips_a_member_that_is_still_joining(tmp_path: Path) -> None:
+    """That member's own list is empty, and it knows of no downgrade."""
+    answers: dict[str, object] = {"/version": {"etcdcluster": "3.6.0"}, "/downgrade/enabled": True}
+    async with fake_peer(answering(answers)) as url:
+        urls = {"a": new_url(), "b": url}
+        answers["/members"] = [{"id": 1, "peerURLs": [urls["a"]]}, {"id": 2, "peerURLs": [url]}]
+        first = member_of(tmp_path, "a", urls, initial_cluster_state="existing")
+        starting = asyncio.ensure_future(first.start())
+        try:
+            await async_wait_until(lambda: first._serving)
+            answers["/members"].append({"id": 3, "peerURLs": [OWN_URL]})
+            flags = {"initial_cluster_state": "existing", "emulated_version": "3.5"}
+            config = member_of(tmp_path, "c", urls | {"c": OWN_URL}, **flags).config
+            initial_state = await resolve_initial_cluster(config, Security(config, NO_LOG), NO_LOG)
+            assert initial_state()[1].id == 3
+        finally:
+            starting.cancel()
+            await asyncio.gather(starting, return_exceptions=True)

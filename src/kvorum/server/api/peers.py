@@ -33,6 +33,7 @@ class PeerApi:
         self._maintenance = maintenance
         self._api = api
         self._callers = callers
+        self.has_joined = state.has_joined
         self.members = api.members
         self.versions = api.versions
 

@@ -44,6 +44,7 @@ class Quota:
     Args:
         limit_bytes: 0 disables the quota.
         size: returns the database size in bytes.
+        has_joined: returns whether this member has applied its own addition.
     """
 
     def __init__(
@@ -54,6 +55,7 @@ class Quota:
         member_id: int,
         alarms: Alarms,
         propose: ProposeOwn,
+        has_joined: Callable[[], bool],
         log: Logger,
     ) -> None:
         self._limit_bytes: float = limit_bytes or math.inf
@@ -61,6 +63,7 @@ class Quota:
         self._member_id = member_id
         self._alarms = alarms
         self._propose = propose
+        self._has_joined = has_joined
         self._log = log
         self._raising: asyncio.Future[bytes] | None = None
 
@@ -84,7 +87,7 @@ class Quota:
             self._note_full()
 
     def _note_full(self) -> None:
-        if self._raising is not None:
+        if self._raising is not None or not self._has_joined():
             return
         self._log.warn(
             "message exceeded backend quota; raising alarm",

@@ -100,6 +100,7 @@ class State:
         self.applied = AppliedIndex(opened.applied_index)
         self.backend = opened.backend
         self.cluster = opened.cluster
+        self.on_version_changed: Callable[[], None] = lambda: None
         proposals.limit_to(self.usable_version)
         self.v2 = V2Guard(options, opened.directories.snap, log)
         self.headers = Headers(opened.cluster.id, opened.member_id)
@@ -110,6 +111,7 @@ class State:
             member_id=self.member_id,
             alarms=self.alarms,
             propose=self.propose,
+            has_joined=self.has_joined,
             log=log,
         )
         self.lessor = Lessor(
@@ -178,6 +180,15 @@ class State:
             error=error,
             remedy="`kvorum doctor` names such members, and compares the hashes",
         )
+
+    def has_joined(self) -> bool:
+        """Return whether this member has applied its own addition.
+
+        Until then its members and cluster version are none, or those of the cluster's past. So it
+        must propose nothing, and decide nothing from them.
+        """
+        cluster = self.cluster
+        return cluster.member(self.member_id) is not None or cluster.is_removed(self.member_id)
 
     def is_strict(self) -> bool:
         """Return whether NOSPACE covers nested puts, and lease checkpoints are stored, as in 3.6.
@@ -323,6 +334,8 @@ class State:
     @property
     def export_target(self) -> Version | None:
         """The version for which a downgrade wants this member's data directory, if any."""
+        if not self.has_joined():
+            return None
         target = self.unfinished_downgrade
         if target is not None and self.cluster.version == target < self._options.version.cluster:
             return target
@@ -331,7 +344,8 @@ class State:
     def check_not_downgraded(self) -> None:
         """Raise DowngradeError if this member is too old for its cluster."""
         cluster = self.cluster
-        check_not_downgraded(self._options.version, cluster.version, cluster.downgrade_target)
+        if self.has_joined():
+            check_not_downgraded(self._options.version, cluster.version, cluster.downgrade_target)
 
     def caught_up(self) -> None:
         """Run the startup checks that need the WAL to be replayed.
@@ -347,6 +361,7 @@ class State:
     def version_changed(self, old: Version | None, version: Version) -> None:
         """Update the storage version after the cluster version has changed."""
         self.auth.version_changed()
+        self.on_version_changed()
         self.proposals.limit_to(self.usable_version)
         if self._is_caught_up:  # during replay, a later entry may still lower the version
             self.check_not_downgraded()

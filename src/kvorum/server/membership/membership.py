@@ -68,6 +68,7 @@ class ClusterMembership:
             queries=queries,
             log=log,
         )
+        state.on_version_changed = self.publisher.on_cluster_changed
         self.leadership = Leadership(
             own_id, options, cluster, connectivity, node, ended=has_failed, log=log
         )
@@ -123,6 +124,7 @@ class ClusterMembership:
                 self._transport.remove_peer(change.node_id)
             else:
                 self._reach(member)
+            self.publisher.on_cluster_changed()
         self.reconfiguration.applied(change, before, refusal)
 
     def restored(self) -> None:
