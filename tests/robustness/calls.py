@@ -53,6 +53,9 @@ class Calls:
         self.member_add_call = self._unary(
             "Cluster/MemberAdd", rpc.MemberAddRequest, rpc.MemberAddResponse
         )
+        self.member_promote_call = self._unary(
+            "Cluster/MemberPromote", rpc.MemberPromoteRequest, rpc.MemberPromoteResponse
+        )
         self.member_list_call = self._unary(
             "Cluster/MemberList", rpc.MemberListRequest, rpc.MemberListResponse
         )

@@ -1,0 +1,1 @@
+"""Every mix of stock etcd and Kvorum at equal or adjacent versions; see `tests.mixes`."""
