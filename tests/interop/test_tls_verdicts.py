@@ -155,14 +155,14 @@ def verdicts_on_peers(batch: Batch, command: list[str]) -> list[bool]:
 
 
 def startup_refusal(batch: Batch, number: int) -> str:
-    """Return what Kvorum says to the chain as its own, in a randomly formatted file."""
+    """Return what `migrate` says to the chain as a member's own, in a randomly formatted file."""
     case = batch.cases[number]
     pair = batch.write("pair", chains.certs_pem(case.chain, batch.rng) + chains.key_pem(case.key))
     cas = batch.write("cas", chains.certs_pem(case.trusted, batch.rng))
     urls = ("https://127.0.0.1:2380",)
     files = {"peer_cert_file": pair, "peer_key_file": pair, "peer_trusted_ca_file": cas}
     return find_start_error(
-        Config(listen_peer_urls=urls, initial_advertise_peer_urls=urls, **files)
+        Config(listen_peer_urls=urls, initial_advertise_peer_urls=urls, **files), peer_urls=urls
     )
 
 

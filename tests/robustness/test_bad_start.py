@@ -167,14 +167,15 @@ def test_unknown_flag_exits_with_2() -> None:
 
 
 @pytest.mark.skipif(under_test_is_stock(), reason="stock starts, and its clients fail")
-@pytest.mark.parametrize("plane", ["", "peer-"])
-def test_start_reports_unusable_certificate(plane: str, tmp_path: Path) -> None:
+def test_start_reports_unusable_certificate(tmp_path: Path) -> None:
     """Each fault by itself: tests/unit/tls/test_contexts.py."""
     certificates = Certificates(tmp_path)
     expired, good = certificates.expired, certificates.peer
-    for pair, problem in (
-        (expired, f"{expired.cert}: it expired on "),
-        (Pair(good.cert, expired.key), f"{expired.key}: this is not the key of the certificate in"),
+    wrong_key = f"{expired.key}: this is not the key of the certificate in"
+    for plane, pair, problem in (
+        ("", expired, f"{expired.cert}: it expired on "),
+        ("", Pair(good.cert, expired.key), wrong_key),
+        ("peer-", Pair(good.cert, expired.key), wrong_key),
     ):
         flags = [f"--{plane}cert-file={pair.cert}", f"--{plane}key-file={pair.key}"]
         schemes = {"peer_scheme": "https"} if plane else {"client_schemes": ("https",)}

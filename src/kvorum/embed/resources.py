@@ -6,7 +6,7 @@ function. So whatever is added to it is checked before a migration stops a membe
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from dataclasses import fields, replace
 from pathlib import Path
 from tempfile import TemporaryDirectory
@@ -42,12 +42,16 @@ def load_resources(config: Config, log: Logger) -> Resources:
     return Resources(Security(config, log), tokens)
 
 
-def find_start_error(config: Config, locate: Callable[[str], str] = str) -> str:
+def find_start_error(
+    config: Config, locate: Callable[[str], str] = str, peer_urls: Sequence[str] = ()
+) -> str:
     """Return the error that would stop a start before it opens its data, or "". Changes nothing.
 
     Args:
         config: The member's configuration.
         locate: Translates a path of the member, which may be in a container, to one here.
+        peer_urls: Those of the other members. A certificate that they would reject is an error
+            too: the member would start, and not get back into its cluster.
     """
     paths: dict[str, Any] = {
         field.name: locate(path)
@@ -57,7 +61,9 @@ def find_start_error(config: Config, locate: Callable[[str], str] = str) -> str:
     paths["auth_token"] = with_key_paths(config.auth_token, locate)
     with TemporaryDirectory() as scratch:
         try:
-            load_resources(replace(config, data_dir=scratch, **paths), NO_LOG)
+            security = load_resources(replace(config, data_dir=scratch, **paths), NO_LOG).security
+            if rejection := security.find_peer_rejection(peer_urls):
+                return rejection
         except ConfigError as error:
             return str(error)
     # Opening the logs would create them.

@@ -6,45 +6,37 @@ from datetime import UTC, datetime
 from pathlib import Path
 from typing import NamedTuple
 
+from cryptography.exceptions import UnsupportedAlgorithm
+from cryptography.hazmat.primitives.serialization import load_der_public_key
 from OpenSSL import SSL, crypto
 
 from kvorum.errors import ConfigError
 from kvorum.tls.blocks import read_file
 from kvorum.tls.der import Cert
-from kvorum.tls.inspection import Certificate, inspect
 from kvorum.tls.pem import SigningKey, read_chain, read_crl, read_key
 from kvorum.tls.session import use_chain
-from kvorum.tls.signatures import algorithm_problem, check_sent_keys, public_key
+from kvorum.tls.signatures import UNKNOWN_KEY, algorithm_problem, check_sent_keys
 from kvorum.tls.trust import Trust, time_problem
 
 
-def check_pair(
-    cert_file: str, key_file: str, *, trust: Trust | None = None, is_server: bool = True
-) -> Certificate:
-    """Validate a certificate and its key, and return the certificate's details.
-
-    Args:
-        cert_file: The certificate, followed by any intermediate CAs.
-        key_file: The private key.
-        trust: The CAs that the remote side trusts, if known.
-        is_server: Require a subjectAltName, which clients check.
+def read_own_chain(cert_file: str, key_file: str) -> list[Cert]:
+    """Return the certificate in `cert_file`, followed by any intermediate CAs.
 
     Raises:
-        ConfigError: A file is invalid, or the remote side would reject the certificate.
+        ConfigError: A file is invalid, or the key belongs to another certificate.
     """
     if not (cert_file and key_file):
         raise ConfigError(
             f"KeyFile and CertFile must both be present[key: {key_file}, cert: {cert_file}]"
         )
     chain = read_chain(cert_file)
-    found = inspect(cert_file, chain, trust)
-    if is_server and not found.names:
-        raise ConfigError(f"{cert_file}: it has no subjectAltName, so clients would reject it")
-    if found.problems:
-        raise ConfigError(f"{cert_file}: {found.problems[0]}")
-    if read_key(Path(key_file)).public_key() != public_key(chain[0]):
+    try:
+        certified = load_der_public_key(chain[0].public_key)
+    except (ValueError, UnsupportedAlgorithm):
+        raise ConfigError(f"{cert_file}: {UNKNOWN_KEY}") from None
+    if read_key(Path(key_file)).public_key() != certified:
         raise ConfigError(f"{key_file}: this is not the key of the certificate in {cert_file}")
-    return found
+    return chain
 
 
 class KeyPair(NamedTuple):

@@ -25,8 +25,8 @@ class TlsInfo:
     """The remote certificate must be valid for one of these. If empty, any."""
     is_self_signed: bool = False
     """Auto TLS: the certificates are self-signed, so they are not verified."""
-    has_common_ca: bool = False
-    """The remote side trusts the same CAs, so our certificate must verify against them too."""
+    is_for_peers: bool = False
+    """A problem of our certificate is only a warning: there may be no peer that rejects it."""
     server_name: str = ""
     """The name to verify when dialing. Defaults to the URL's host."""
     cipher_suites: tuple[str, ...] = ()

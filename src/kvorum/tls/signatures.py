@@ -43,6 +43,7 @@ _BROKEN: Final = {
     "1.2.840.10045.4.1": "sha1",
 }
 _OTHER_KEY: Final = "use an RSA, ECDSA (P-256, P-384, P-521) or Ed25519 key"
+UNKNOWN_KEY: Final = f"its key is malformed or of an unknown type: {_OTHER_KEY}"
 
 
 def check_sent_keys(chain: Sequence[Outline]) -> None:
@@ -100,7 +101,7 @@ def public_key(cert: Outline, *, signs_handshakes: bool = False) -> PublicKey:
         key = load_der_public_key(cert.public_key)
         kind, *_ = split(sequence(cert.public_key)[0].value)
     except (ValueError, UnsupportedAlgorithm):
-        raise ValueError(f"its key is malformed or of an unknown type: {_OTHER_KEY}") from None
+        raise ValueError(UNKNOWN_KEY) from None
     if not isinstance(key, PublicKey) or dotted(kind) == _PSS:
         raise ValueError(f"its key is of a type that etcd rejects: {_OTHER_KEY}")
     if isinstance(key, rsa.RSAPublicKey):

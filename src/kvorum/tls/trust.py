@@ -67,6 +67,10 @@ class Trust:
         now = datetime.now(UTC)
         if problem := time_problem(chain[0], "it", now):
             raise RejectedError(problem, Alert.EXPIRED_CERTIFICATE)
+        return self.find_path(chain, usage, now)
+
+    def find_path(self, chain: Sequence[Outline], usage: str, now: datetime) -> list[Cert]:
+        """Like `verify`, but an expired leaf does not hide that its CA is unknown."""
         search, rejection = _Search(chain), None
         for path in [[decoded(chain[0])]] if chain[0] in self else search.paths(self._by_name):
             found = _rejection(path, usage, now)

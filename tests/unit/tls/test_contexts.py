@@ -18,6 +18,7 @@ from kvorum.logs.logger import NO_LOG
 from kvorum.tls.contexts import TlsClient, TlsServer
 from kvorum.tls.info import TlsInfo
 from tests.certificates import Certificates, Pair
+from tests.unit.server.fakes import recording_log
 
 NOBODY = 65534
 
@@ -39,10 +40,16 @@ def refusal(wanted: TlsInfo, kind: type[TlsServer | TlsClient] = TlsServer) -> s
     return str(caught.value)
 
 
+def warnings_of(wanted: TlsInfo, kind: type[TlsServer | TlsClient] = TlsServer) -> list[str]:
+    log, events = recording_log()
+    kind(wanted, log)
+    return [str(event.fields["reason"]) for event in events]
+
+
 def test_valid_files_are_accepted(certificates: Certificates) -> None:
     TlsServer(info(certificates.server, certificates.ca), NO_LOG)
-    TlsServer(info(certificates.peer, certificates.ca, has_common_ca=True), NO_LOG)
-    TlsClient(info(certificates.peer, certificates.ca, has_common_ca=True), NO_LOG)
+    TlsServer(info(certificates.peer, certificates.ca, is_for_peers=True), NO_LOG)
+    TlsClient(info(certificates.peer, certificates.ca, is_for_peers=True), NO_LOG)
     TlsClient(TlsInfo(), NO_LOG)
 
 
@@ -73,7 +80,6 @@ def test_each_fault_names_the_file(
     assert reported(Pair(good.cert, other.peer.key)).startswith(
         f"{other.peer.key}: this is not the key"
     )
-    assert "signed by a different CA" in reported(good, other.ca, has_common_ca=True)
     without_key = reported(good, client_cert_file=str(good.cert))
     assert without_key == f"KeyFile and CertFile must both be present[key: , cert: {good.cert}]"
     assert reported(good, crl_file=str(nothing)) == f"open {nothing}: no such file or directory"

@@ -24,7 +24,7 @@ from kvorum.tls.issuer import Signer, new_key
 from kvorum.tls.pem import read_certs, read_crl, write_certs, write_key
 from kvorum.tls.session import Session
 from tests.certificates import Certificates, Pair
-from tests.unit.tls.test_contexts import info
+from tests.unit.tls.test_contexts import info, warnings_of
 
 
 class Identity:
@@ -95,9 +95,9 @@ def test_any_valid_chain_is_accepted_in_any_ca_order(tmp_path: Path) -> None:
     expired = [ROOT.certificate(ROOT, -1), INTERMEDIATE.certificate(ROOT, -1)]
     chain = [LEAF.certificate(INTERMEDIATE), INTERMEDIATE.certificate(ROOT)]
     for cas in permutations([*expired, ROOT.certificate(ROOT)]):
-        TlsServer(info(*write(tmp_path, chain, list(cas)), has_common_ca=True), NO_LOG)
-    with pytest.raises(ConfigError, match="expired on"):
-        TlsServer(info(*write(tmp_path, chain, expired), has_common_ca=True), NO_LOG)
+        assert warnings_of(info(*write(tmp_path, chain, list(cas)), is_for_peers=True)) == []
+    (warning,) = warnings_of(info(*write(tmp_path, chain, expired), is_for_peers=True))
+    assert "expired on" in warning
 
 
 def test_server_omits_expired_ca(tmp_path: Path) -> None:

@@ -46,6 +46,7 @@ from tests.programs import run_program
 from tests.seeds import seeds
 from tests.unit.rounds import rounds, slow
 from tests.unit.tls.test_connection import BIG, WAIT_S, Echo, accepting
+from tests.unit.tls.test_contexts import warnings_of
 from tests.waiting import async_wait_until
 
 CA = authority("ca")
@@ -141,7 +142,8 @@ REJECTED: dict[str, Callable[[], Case]] = {
 @pytest.mark.filterwarnings("error::UserWarning")
 @pytest.mark.parametrize("kind", ACCEPTED)
 async def test_members_accept_each_other(tmp_path: Path, kind: str, version: str) -> None:
-    info = files(tmp_path, ACCEPTED[kind](), has_common_ca=True, max_version=version)
+    info = files(tmp_path, ACCEPTED[kind](), is_for_peers=True, max_version=version)
+    assert warnings_of(info) == []
     async with connected(info, info) as ask:
         assert await ask(b"hello") == b"member\nhello"
 
@@ -330,7 +332,7 @@ def test_pem_forms_are_read_from_pipes_by_members_and_clients(count: int) -> Non
             os.close(writing)
             pipes.append(reading)
         ca, cert, key = (f"/dev/fd/{pipe}" for pipe in pipes)
-        info = TlsInfo(cert_file=cert, key_file=key, trusted_ca_file=ca, has_common_ca=True)
+        info = TlsInfo(cert_file=cert, key_file=key, trusted_ca_file=ca, is_for_peers=True)
         assert [one.common_name for one in TlsServer(info, NO_LOG).certificates()] == [
             "member",
             "ca",
