@@ -1,1 +1,1 @@
-"""Go's formatting and parsing of numbers, durations, quoted strings and JSON."""
+"""Go's formatting and parsing of numbers, durations, quoted strings, JSON and YAML."""

@@ -33,6 +33,9 @@ def process_with(directory, variables):
         ("", {"ETCD_FORCE_NEW_CLUSTER": ""}, b"", ""),
         ("--config-file f", {}, b"force-new-cluster: yes", "force-new-cluster in f"),
         ("--config-file=f", {}, b"force-new-cluster: false", ""),
+        ("--config-file=f", {}, b"force-new-cluster: n", ""),
+        ("--config-file=f", {}, b"force-new-cluster: y\t# once\n---\n", "force-new-cluster in f"),
+        ("--config-file=f", {}, b"force-new-cluster: n\nFORCE-NEW-CLUSTER: y", ""),
         ("--config-file=f", {}, b'{"Force-New-Cluster": true}', "Force-New-Cluster in f"),
         (
             "",

@@ -21,8 +21,10 @@ from kvorum.cli.shared.cobra import Context
 from kvorum.cli.shared.exits import CommandError
 from kvorum.cli.shared.settings import variable_of
 from kvorum.client import ConnectDeadlineError
+from kvorum.errors import ConfigError
 from kvorum.ops import static_pod
 from kvorum.ops.doctor.node import check_copies, check_image_and_data
+from kvorum.ops.documents import read_manifest
 
 _ADVICE: Final = re.compile(r"`(kvorum|etcdctl|etcdutl) ([^`]+)`")
 _NEEDS_FLAGS: Final = re.compile(r"etcdctl |kvorum (defrag|keys|member|upgrade)\b(?!.* --local)")
@@ -52,10 +54,8 @@ class LocalNode:
             except ConnectDeadlineError:
                 for finding in (*check_copies(self.manifest), *check_image_and_data(self._pod)):
                     operation.report_progress(f"{finding.text}. {finding.remediation}")
-                if not self._is_told and _is_forbidden(self.manifest):
-                    operation.report_progress(
-                        f"{self.manifest} cannot be read. To find the cluster there, run as root."
-                    )
+                if not self._is_told and (problem := _read_problem(self.manifest)):
+                    operation.report_progress(problem)
                 raise
 
         for name, value in self._found.items():
@@ -88,9 +88,14 @@ class LocalNode:
         return _ADVICE.sub(completed, text) if self._found else text
 
 
-def _is_forbidden(path: Path) -> bool:
+def _read_problem(manifest: Path) -> str:
+    """Return why the cluster was not looked for in a manifest; empty if there is none."""
     try:
-        path.read_bytes()
-    except OSError as error:
-        return isinstance(error, PermissionError)
-    return False
+        read_manifest(manifest)
+    except PermissionError:
+        return f"{manifest} cannot be read. To find the cluster there, run as root."
+    except ConfigError as error:
+        return f"{error}. To find the cluster there, correct the file."
+    except OSError:
+        pass
+    return ""

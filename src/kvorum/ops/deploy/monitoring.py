@@ -9,8 +9,7 @@ import json
 from pathlib import Path
 from typing import Final
 
-import yaml
-
+from kvorum.golang.yaml import load_yaml
 from kvorum.ops.deploy.pods import as_yaml
 
 JOBS: Final = ".*etcd.*"
@@ -19,7 +18,7 @@ JOBS: Final = ".*etcd.*"
 
 def alerts_text(job: str) -> str:
     """Return the rules file, with `job` in place of `JOBS`."""
-    document = yaml.safe_load(Path(__file__).with_name("alerts.yaml").read_bytes())
+    document = load_yaml(Path(__file__).with_name("alerts.yaml").read_bytes())
     for group in document["groups"]:
         for rule in group["rules"]:
             rule["expr"] = _with_job(rule["expr"], job)

@@ -19,6 +19,7 @@ from ipaddress import IPv4Address, IPv6Address, ip_address
 from typing import Final
 
 from kvorum.client import TlsOptions, parse_endpoint
+from kvorum.errors import ConfigError
 from kvorum.ops.cluster_status import ClusterView, MemberView
 from kvorum.ops.doctor.findings import Check, Finding, Severity
 from kvorum.ops.errors import OperationError
@@ -131,7 +132,7 @@ def _is_cut_off(links: Mapping[str, bool]) -> bool:
 def _read_settings(view: ClusterView, member: MemberView, probe: HttpProbe) -> PeerSettings:
     """Read the command line, and the variables and the configuration file of a local member."""
     settings, is_local = settings_of(probe.command_line), False
-    with suppress(OperationError, OSError, ValueError):
+    with suppress(OperationError, OSError, ConfigError):
         if process := find_process(view.id, member.id):
             settings, is_local = settings_of(process.args(), process), True
     if CONFIG_FILE in settings:  # it could not be read, and makes the member ignore its flags

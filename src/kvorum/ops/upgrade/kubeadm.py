@@ -22,11 +22,12 @@ from shutil import which
 from typing import Any, Final
 
 from kvorum.client import Client
-from kvorum.errors import WireError
+from kvorum.errors import ConfigError, WireError
 from kvorum.ops.cluster_status import ClusterView
 from kvorum.ops.command_line import is_kvorum
 from kvorum.ops.deploy.image_names import KUBEADM_KEYS, KUBEADM_RULE, kubeadm_keys, tag_of
 from kvorum.ops.deploy.pods import as_yaml
+from kvorum.ops.documents import parse_object
 from kvorum.ops.errors import OperationError, ProgressCallback
 from kvorum.ops.polling import poll_until
 from kvorum.ops.static_pod import StaticPod
@@ -122,11 +123,11 @@ class Kubeadm:
 
     def read(self, timeout_s: float = COMMAND_S_MAX) -> Configuration:
         """Return the ConfigMap. Raises OperationError."""
-        import yaml  # noqa: PLC0415 - it takes longer to load than the rest
-
         try:
             config_map = json.loads(self._kubectl("get", f"--raw={_URL}", timeout_s=timeout_s))
-            document = yaml.safe_load(config_map["data"][_DOCUMENT])
+            document = parse_object(config_map["data"][_DOCUMENT].encode(), _DOCUMENT)
+            if not document:
+                raise ConfigError(f"{_DOCUMENT} is empty")
             etcd = document.get("etcd") or {}
             local = None if etcd.get("external") else dict(etcd.get("local") or {})
             metadata = config_map["metadata"]
@@ -137,7 +138,9 @@ class Kubeadm:
                 self.stored.value.startswith(b"k8s:enc:")
                 and int(metadata["resourceVersion"]) == self.stored.mod_revision
             )
-        except (yaml.YAMLError, ValueError, LookupError, TypeError, AttributeError):
+        except ConfigError as error:
+            raise OperationError(f"{error}; repair that entry of the ConfigMap") from None
+        except (ValueError, LookupError, TypeError, AttributeError):
             raise OperationError(
                 f"the ConfigMap has no valid {_DOCUMENT}; repair that entry"
             ) from None

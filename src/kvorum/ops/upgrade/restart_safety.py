@@ -11,6 +11,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Final
 
+from kvorum.errors import ConfigError
 from kvorum.golang.text import format_size
 from kvorum.ops.cluster_status import ClusterView, MemberView
 from kvorum.ops.command_line import flags_of
@@ -60,7 +61,7 @@ def check_restart(
     """
     try:
         settings = settings_of(args, process)
-    except (OSError, ValueError) as error:
+    except (OSError, ConfigError) as error:
         problem = f"its configuration file cannot be read: {error}"
         yield PreflightFinding(
             label, problem, "Repair the file, because the member reads it again when it restarts"

@@ -1,8 +1,8 @@
-"""Parses YAML as etcd does: with go-yaml v2's rules, converted to JSON types.
+r"""Parses YAML as etcd and Kubernetes do: with go-yaml v2's rules, converted to JSON types.
 
 go-yaml's parser is a port of libyaml, so libyaml parses here too. The document is built from its
 events where go-yaml differs from PyYAML: plain scalar types, merges, unknown tags, and reading only
-the first document.
+the first document. Rare syntax that only go-yaml accepts remains an error, such as the escape `\'`.
 
 Source: sigs.k8s.io/yaml 1.4.0; checked against etcd 3.6.
 """
@@ -10,6 +10,8 @@ Source: sigs.k8s.io/yaml 1.4.0; checked against etcd 3.6.
 from __future__ import annotations
 
 import base64
+import codecs
+import io
 import math
 import re
 from collections.abc import Iterator
@@ -38,6 +40,23 @@ _WORDS: Final[dict[str, Any]] = {
     for spelling in (word, word.title(), word.upper())
 } | dict.fromkeys((".nan", ".NaN", ".NAN"), math.nan)
 _UNFINISHED: Final = object()
+_INVALID_MERGE: Final = "map merge requires map or sequence of maps as the value"
+_READ_BYTES: Final = 512
+"""The size of go-yaml's input buffer."""
+
+
+class YamlError(ConfigError):
+    """Its text is that of Go's decoder, in which the line is often missing or off by one."""
+
+    located: str
+    """`line N: PROBLEM`, for Kvorum's own messages."""
+
+
+class _Input(io.BytesIO):
+    """Reads no further ahead than Go, which so overlooks invalid bytes after the first document."""
+
+    def read(self, _size: int | None = None, /) -> bytes:
+        return super().read(_READ_BYTES)
 
 
 def load_yaml(content: bytes) -> Any:
@@ -47,24 +66,19 @@ def load_yaml(content: bytes) -> Any:
         content: UTF-8, or UTF-16 with a byte order mark.
 
     Raises:
-        ConfigError: With the text of Go's decoder.
+        YamlError: it is not valid.
     """
+    builder = _Builder(yaml.parse(_Input(content), _PARSER))
     try:
-        events = yaml.parse(content, _PARSER)
-        first = next((event for event in events if isinstance(event, yaml.NodeEvent)), None)
-        if first is None:
-            return None
-        document = _Builder(events).build(first)
-        next(events)  # the document end event
+        return builder.build_document()
     except yaml.MarkedYAMLError as error:
-        raise _error(_with_line(error)) from None
+        raise _syntax_error(error) from None
     except yaml.reader.ReaderError as error:
-        raise _error(error.reason) from None
+        raise _error(error.reason, _line_at(content, error.position)) from None
     except (yaml.YAMLError, UnicodeError) as error:
-        raise _error(str(error)) from None
+        raise _error(str(error), builder.line) from None
     except RecursionError:
-        raise _error("nested too deeply") from None
-    return document
+        raise _error("nested too deeply", builder.line) from None
 
 
 class _Builder:
@@ -73,20 +87,31 @@ class _Builder:
     def __init__(self, events: Iterator[yaml.Event]) -> None:
         self._events = events
         self._anchors: dict[str | None, Any] = {}
+        self.line = 1
+        """Where the latest value starts."""
+
+    def build_document(self) -> Any:
+        for event in self._events:
+            if isinstance(event, yaml.NodeEvent):
+                document = self.build(event)
+                next(self._events)  # the document end event
+                return document
+        return None
 
     def build(self, event: Any) -> Any:
+        self.line = event.start_mark.line + 1
         if isinstance(event, yaml.AliasEvent):
             if event.anchor not in self._anchors:
-                raise _error(f"unknown anchor '{event.anchor}' referenced")
+                raise yaml.YAMLError(f"unknown anchor '{event.anchor}' referenced")
             if self._anchors[event.anchor] is _UNFINISHED:
-                raise _error(f"anchor '{event.anchor}' value contains itself")
+                raise yaml.YAMLError(f"anchor '{event.anchor}' value contains itself")
             return self._anchors[event.anchor]
         self._anchors[event.anchor] = _UNFINISHED
         if isinstance(event, yaml.ScalarEvent):
             value = _scalar(event)
             if isinstance(value, float) and not math.isfinite(value):
                 problem = f"json: unsupported value: {event.value}"
-                raise ConfigError(f"error converting YAML to JSON: {problem}")
+                raise _error(problem, self.line, prefix="")
         elif isinstance(event, yaml.SequenceStartEvent):
             value = [self.build(item) for item in self._children()]
         else:
@@ -107,10 +132,11 @@ class _Builder:
                 # Unlike in PyYAML, a merge overrides the keys above it.
                 for merged in reversed(value) if isinstance(value, list) else [value]:
                     if not isinstance(merged, dict):
-                        raise _error("map merge requires map or sequence of maps as the value")
+                        raise yaml.YAMLError(_INVALID_MERGE)
                     mapping.update(merged)
             elif key is None or isinstance(key, list | dict):
-                raise _error(f"line {event.start_mark.line + 1}: invalid map key")
+                line = event.start_mark.line + 1
+                raise _error("invalid map key", line, prefix=f"yaml: line {line}: ")
             else:
                 mapping[key if isinstance(key, str) else str(key).lower()] = value
         return mapping
@@ -123,9 +149,10 @@ def _scalar(event: yaml.ScalarEvent) -> Any:
     wanted = event.tag.removeprefix(_TAG) if event.tag.startswith(_TAG) else ""
     if wanted == "binary":
         try:
-            return base64.b64decode(re.sub("[\r\n]", "", text), validate=True).decode()
+            data = base64.b64decode(re.sub("[\r\n]", "", text), validate=True)
         except ValueError:
-            raise _error("!!binary value contains invalid base64 data") from None
+            raise yaml.YAMLError("!!binary value contains invalid base64 data") from None
+        return data.decode(errors="replace")
     if wanted not in {"bool", "int", "float", "null"}:
         return text
     value = _resolve(text)
@@ -133,7 +160,7 @@ def _scalar(event: yaml.ScalarEvent) -> Any:
     if (wanted, found) == ("float", "int"):
         return float(value)
     if wanted != found:
-        raise _error(f"cannot decode !!{found} `{text}` as a !!{wanted}")
+        raise yaml.YAMLError(f"cannot decode !!{found} `{text}` as a !!{wanted}")
     return value
 
 
@@ -152,14 +179,21 @@ def _resolve(text: str) -> Any:
     return text
 
 
-def _with_line(error: yaml.MarkedYAMLError) -> str:
-    """Format an error with Go's line number, which is omitted for the first line."""
+def _syntax_error(error: yaml.MarkedYAMLError) -> YamlError:
+    """Return the error with Go's line number, which is omitted for the first line."""
     for mark in (error.problem_mark, error.context_mark):
         if mark is not None and mark.line:
-            line = mark.line + isinstance(error, yaml.scanner.ScannerError)
-            return f"line {line}: {error.problem}"
-    return str(error.problem)
+            go_line = mark.line + isinstance(error, yaml.scanner.ScannerError)
+            return _error(str(error.problem), mark.line + 1, prefix=f"yaml: line {go_line}: ")
+    return _error(str(error.problem), 1)
 
 
-def _error(problem: str) -> ConfigError:
-    return ConfigError(f"error converting YAML to JSON: yaml: {problem}")
+def _line_at(content: bytes, offset: int) -> int:
+    is_utf16 = content.startswith((codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE))
+    return content[:offset].decode("utf-16" if is_utf16 else "utf-8", "replace").count("\n") + 1
+
+
+def _error(problem: str, line: int, prefix: str = "yaml: ") -> YamlError:
+    error = YamlError(f"error converting YAML to JSON: {prefix}{problem}")
+    error.located = f"line {line}: {problem}"
+    return error
