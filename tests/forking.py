@@ -150,7 +150,9 @@ def _forkable_argv(args: Any) -> list[str]:
     match args:
         case [sys.executable, "-m", module, *arguments] if module in PROGRAMS:
             return [module, *map(os.fsdecode, arguments)]
-        case [sys.executable, "-P", "-m", module, *arguments] if module == TEMPORARY_MEMBER:
+        case [sys.executable, "-X", _, "-P", "-m", module, *arguments] if (
+            module == TEMPORARY_MEMBER
+        ):
             return [module, *map(os.fsdecode, arguments)]
     return []
 

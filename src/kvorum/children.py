@@ -6,9 +6,14 @@ import os
 import sys
 
 
+def python_command(*words: str) -> tuple[str, ...]:
+    """Return the command of a Python that decodes paths and arguments as this one does."""
+    return sys.executable, "-X", f"utf8={sys.flags.utf8_mode}", *words
+
+
 def module_command(module: str) -> tuple[str, ...]:
     """Return the command that runs a module. It never imports from the working directory."""
-    return sys.executable, "-P", "-m", module
+    return python_command("-P", "-m", module)
 
 
 def module_environment() -> dict[str, str]:

@@ -272,7 +272,7 @@ def _copy_format_3(path: Path, writer: BulkWriter) -> None:
     try:
         # Without `lib_version`, py-lmdb takes the engine that wrote the file.
         with lmdb.open(
-            os.fspath(path), subdir=False, readonly=True, lock=False, max_dbs=len(TABLES) + 1
+            os.fsencode(path), subdir=False, readonly=True, lock=False, max_dbs=len(TABLES) + 1
         ) as source:
             for bucket in TABLES:
                 for row in _read_table(source, bucket.name):

@@ -50,7 +50,7 @@ def open_lmdb(path: Path, map_bytes: int, **options: Any) -> lmdb.Environment:
         options["lib_version"] = 0  # or LMDB_DEFAULT_LIB_VERSION would choose the format
     map_bytes = fit_map(path, size_bytes, map_bytes)
     try:
-        return lmdb.open(os.fspath(path), subdir=False, mode=0o600, map_size=map_bytes, **options)
+        return lmdb.open(os.fsencode(path), subdir=False, mode=0o600, map_size=map_bytes, **options)
     except (lmdb.MemoryError, OverflowError) as error:
         raise _cannot_map(path, map_bytes) from error
     except lmdb.Error as error:

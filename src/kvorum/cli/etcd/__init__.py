@@ -4,7 +4,7 @@ import gc
 import sys
 import warnings
 
-from kvorum.cli import die_of_interrupts
+from kvorum.cli import die_of_interrupts, ignore_locale
 
 PROXY_COMMANDS = ("gateway", "grpc-proxy")
 
@@ -14,6 +14,7 @@ def main() -> None:
     if sys.platform != "linux":
         sys.exit(f"Error: etcd needs Linux, and cannot run on {sys.platform}")
     die_of_interrupts()
+    ignore_locale()
     gc.disable()  # GC during imports finds nothing and costs a tenth of startup
     warnings.showwarning = lambda *_, **__: None  # until the log is open
     from kvorum.cli.etcd.title import set_title  # noqa: PLC0415 - see above

@@ -16,6 +16,8 @@ from kvorum.cli.etcd.flags import (
     load,
     safe_args,
 )
+from kvorum.cli.shared.exits import CommandError
+from kvorum.cli.shared.stdio import write_text
 from kvorum.config.config import Config
 from kvorum.errors import ConfigError, describe_error
 from kvorum.logs.logger import Logger
@@ -44,7 +46,10 @@ def prepare(
         config = load(argv, environ, early)
         log = open_log(config)
     except Exit as leave:
-        sys.stdout.write(leave.stdout)
+        try:
+            write_text(leave.stdout)
+        except CommandError as error:
+            raise SystemExit(f"etcd: {error.text}") from None
         sys.stderr.write(leave.stderr)
         raise SystemExit(leave.code) from None
     except ShadowedVariableError as error:

@@ -5,12 +5,11 @@ Source: kubernetes.io, "Operating etcd clusters for Kubernetes", "Restoring an e
 
 from __future__ import annotations
 
-import sys
 from collections.abc import Iterator
 from contextlib import contextmanager
 from typing import Final
 
-from kvorum.cli.shared.stdio import write_error
+from kvorum.cli.shared.stdio import stdin, write_error
 from kvorum.ops.errors import OperationError
 
 _RESTORE: Final = (
@@ -42,9 +41,9 @@ def prompt_steps() -> Iterator[None]:
             yield
             continue
         write_error("    Press Enter when that is done.\n")
-        confirmed = ""
+        confirmed = b""
         try:
-            confirmed = sys.stdin.readline()
+            confirmed = stdin().readline()
         finally:  # also after Ctrl-C
             if not confirmed:
                 write_error("\n".join(["Remaining steps:", *LINES[index:], ""]))

@@ -12,7 +12,7 @@ import sys
 from collections.abc import Callable
 
 from kvorum.cli.shared.exits import bad_args
-from kvorum.cli.shared.stdio import stdin, write_text
+from kvorum.cli.shared.stdio import read_stdin, stdin, write_text
 from kvorum.golang.quote import to_text
 
 
@@ -24,7 +24,7 @@ def prompt_password(prompt: str) -> str:
     if sys.platform == "win32":
         from getpass import getpass  # noqa: PLC0415
 
-        return getpass(prompt).strip() if stdin().isatty() else _prompt(prompt, read_piped)
+        return getpass(prompt).strip() if os.isatty(0) else _prompt(prompt, read_piped)
     import termios  # noqa: PLC0415 - rarely needed
 
     try:
@@ -62,7 +62,7 @@ def _read_typed() -> str:
     line = bytearray()
     while not line.endswith(b"\n"):
         if select.select([0], [], [], 0.1)[0]:
-            if not (byte := os.read(0, 1)):
+            if not (byte := read_stdin(1)):
                 break
             line += byte
     return to_text(bytes(line)).strip()

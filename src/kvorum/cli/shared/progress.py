@@ -14,6 +14,7 @@ from contextlib import suppress
 from time import monotonic
 from typing import Final, Self
 
+from kvorum.cli.shared.stdio import write_error
 from kvorum.golang.text import format_size
 
 DELAY_S: Final = 0.5
@@ -57,5 +58,4 @@ class ProgressBar:
         with suppress(OSError):  # the work goes on after a hangup
             # A line that wraps could not be erased.
             columns = os.get_terminal_size(sys.stderr.fileno()).columns or 80
-            sys.stderr.write(_ERASE_LINE + line[: columns - 1])
-            sys.stderr.flush()
+            write_error(_ERASE_LINE + line[: columns - 1])

@@ -30,7 +30,9 @@ def start_bound_child(
 ) -> subprocess.Popen[bytes]:
     """Start `command` in a new session. It gets SIGKILL when this process ends."""
     started: Future[subprocess.Popen[bytes]] = Future()
-    order = json.dumps([os.getpid(), [*map(os.fspath, command)]])
+    # Latin-1 carries any bytes through JSON, whatever the launcher's locale is.
+    words = [os.fsencode(word).decode("latin-1") for word in command]
+    order = json.dumps([os.getpid(), words, env.get("LC_CTYPE")])
 
     def be_parent() -> None:
         # For the kernel the parent is a thread, and the caller's may end long before its process.
@@ -55,17 +57,20 @@ def start_bound_child(
 
 
 def _launch() -> None:
-    parent, command = json.loads(os.environ.pop(_ORDER))
+    parent, command, locale = json.loads(os.environ.pop(_ORDER))
+    os.environ.pop("LC_CTYPE", None)  # in the C locale, Python has set it
+    os.environ.update({} if locale is None else {"LC_CTYPE": locale})
     if ctypes.CDLL(None, use_errno=True).prctl(PR_SET_PDEATHSIG, ctypes.c_ulong(signal.SIGKILL)):
         sys.exit(f"prctl: {os.strerror(ctypes.get_errno())}")
     if os.getppid() != parent:
         sys.exit("the parent has already ended")
     for number in (signal.SIGPIPE, signal.SIGXFSZ):  # Python ignores them, and that is inherited
         signal.signal(number, signal.SIG_DFL)
+    words = [word.encode("latin-1") for word in command]
     try:
-        os.execvp(command[0], command)
+        os.execvp(words[0], words)
     except OSError as error:
-        sys.exit(f"{command[0]}: {error.strerror}")
+        sys.exit(f"{os.fsdecode(words[0])}: {error.strerror}")
 
 
 if __name__ == "__main__":

@@ -144,7 +144,7 @@ class LocalMember:
             args = Path(f"/proc/{pid}/cmdline").read_bytes().split(b"\0")
         except (OSError, ValueError):
             return None
-        return pid if f"--data-dir={self.data_dir}".encode() in args else None
+        return pid if os.fsencode(f"--data-dir={self.data_dir}") in args else None
 
     def start(
         self, env: Mapping[str, str] | None = None, *, dies_with_parent: bool = False

@@ -11,7 +11,6 @@ import json
 import os
 import stat
 import subprocess
-import sys
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field, replace
@@ -19,6 +18,7 @@ from functools import partial
 from pathlib import Path
 from typing import Any, Final
 
+from kvorum.children import python_command
 from kvorum.durable import replace_file
 from kvorum.ops.command_line import is_kvorum
 from kvorum.ops.errors import OperationError
@@ -147,7 +147,7 @@ def start_successor(
     order = {**record["order"], **order, "words": words, "pidfds": pidfds}
     folder = order["folder"]
     started = subprocess.Popen(
-        [sys.executable, "-I", reexec.__file__],
+        python_command("-I", reexec.__file__),
         env={**os.environ, reexec.ORDER: json.dumps(order)},
         pass_fds=[*pidfds, *([folder] if isinstance(folder, int) else [])],
         stdin=subprocess.DEVNULL,

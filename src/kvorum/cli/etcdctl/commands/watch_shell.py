@@ -26,11 +26,10 @@ from kvorum.cli.etcdctl.session import Session
 from kvorum.cli.shared.cobra import flag_set_of
 from kvorum.cli.shared.exits import CommandError, Exit, bad_args
 from kvorum.cli.shared.pflag import FlagError, FlagSet
-from kvorum.cli.shared.stdio import write_error
+from kvorum.cli.shared.stdio import read_stdin, write_error
 from kvorum.client import Watcher
 from kvorum.golang.quote import to_text
 
-STDIN = 0
 READ_BYTES = 4096
 
 
@@ -115,7 +114,7 @@ def _arguments(words: list[str]) -> WatchArguments:
 class StdinLines:
     """Lines of standard input, read by a daemon thread.
 
-    The thread reads the file descriptor, not `sys.stdin`: it is still blocked at exit, and would
+    The thread reads the file descriptor, not `stdin()`: it is still blocked at exit, and would
     hold the lock that the interpreter needs to close the stream.
     """
 
@@ -138,8 +137,8 @@ class StdinLines:
     def _read(self) -> None:
         rest = b""
         with contextlib.suppress(RuntimeError):  # the event loop is already closed
-            with contextlib.suppress(OSError):  # a closed stdin counts as EOF
-                while data := os.read(STDIN, READ_BYTES):
+            with contextlib.suppress(CommandError):  # a failed read ends the command, as EOF does
+                while data := read_stdin(READ_BYTES):
                     *lines, rest = (rest + data).split(b"\n")
                     self._loop.call_soon_threadsafe(self._take, lines)
             self._loop.call_soon_threadsafe(self._take, None)

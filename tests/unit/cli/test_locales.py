@@ -1,0 +1,112 @@
+"""Arguments, variables and paths keep their bytes under any locale, also on the way to a child."""
+
+from __future__ import annotations
+
+import os
+import subprocess
+import sys
+import sysconfig
+from pathlib import Path
+
+import pytest
+
+from kvorum import Etcd
+from kvorum.ops.local.child import start_bound_child
+from tests.servers import server_environment, start_server
+
+# Latin-1; UTF-8; what glibc's GBK decodes and Python's cannot encode; a surrogate in UTF-8.
+ODD = b"caf\xe9 Z\xc3\xbcrich \x80 \xed\xa0\x80."
+BUILT = ("en_US.ISO-8859-1", "zh_CN.GBK")
+ASCII = {"LC_ALL": "C", "PYTHONUTF8": "0"}
+LOCALES = [
+    ASCII,
+    {},
+    *(
+        pytest.param(variables, marks=pytest.mark.slow)
+        for variables in ({"LC_CTYPE": "C"}, {"LC_CTYPE": "C.UTF-8"}, {"LANG": "missing"})
+    ),
+    *(pytest.param({"LANG": name}, marks=pytest.mark.integration) for name in BUILT),
+]
+
+
+@pytest.fixture(scope="module")
+def server():
+    with start_server(extra_flags=["--bcrypt-cost=4"]) as started:
+        yield started
+
+
+@pytest.fixture(scope="module", params=LOCALES, ids=str)
+def env(request, tmp_path_factory):
+    variables = {name: server_environment()[name] for name in ("PATH", "PYTHONPATH")}
+    if (name := request.param.get("LANG")) in BUILT:
+        if not Path("/usr/share/i18n/charmaps").exists():
+            pytest.skip("needs Debian's package locales")
+        directory = tmp_path_factory.mktemp("locale")
+        language, charset = name.split(".")
+        subprocess.run(["localedef", "-i", language, "-f", charset, directory / name], check=True)
+        variables["LOCPATH"] = str(directory)
+    return variables | request.param
+
+
+def script(name):
+    return Path(sysconfig.get_path("scripts"), name)
+
+
+def run(*command, env, **options):
+    return subprocess.run(command, env=env, capture_output=True, check=False, **options)
+
+
+@pytest.mark.parametrize(
+    "etcdctl", [[script("etcdctl")], [sys.executable, "-P", "-m", "kvorum.cli.etcdctl"]]
+)
+def test_put_stores_the_bytes_of_its_arguments(etcdctl, env, server):
+    done = run(*etcdctl, f"--endpoints={server.target}", "put", ODD, ODD, env=env)
+    assert done.stdout == b"OK\n", done.stderr
+    with Etcd(server.target) as etcd:
+        assert etcd.delete(ODD)
+
+
+def test_child_gets_its_arguments_and_only_the_users_variables(env, server):
+    given = {os.fsencode(name): os.fsencode(value) for name, value in env.items()} | {b"ODD": ODD}
+    lock = (script("etcdctl"), f"--endpoints={server.target}", "lock", ODD)
+    lines = run(*lock, "--", "env", b"WORD=" + ODD, env=given).stdout.splitlines()
+    received = dict(line.split(b"=", 1) for line in lines)
+    assert received.pop(b"ETCD_LOCK_KEY").startswith(ODD + b"/")
+    del received[b"ETCD_LOCK_REV"]
+    assert received == given | {b"WORD": ODD}
+
+
+@pytest.mark.parametrize("program", ["etcdutl", "kvorum"])
+def test_error_repeats_the_argument(program, env):
+    assert 'unknown command "Zürich"'.encode() in run(script(program), "Zürich", env=env).stderr
+
+
+@pytest.mark.slow
+def test_member_and_its_workers_use_the_given_name_and_paths(env, tmp_path):
+    data_dir, snapshot = (os.fsencode(tmp_path / name) + ODD for name in ("data", "snapshot"))
+    variables = dict.fromkeys(("LANG", "LC_ALL", "LC_CTYPE"), "") | env
+    with start_server(name="Zürich", data_dir=Path(os.fsdecode(data_dir)), env=variables) as member:
+        etcdctl = (script("etcdctl"), f"--endpoints={member.target}")
+        assert ", Zürich, ".encode() in run(*etcdctl, "member", "list", env=env).stdout
+        for words in (["defrag"], ["snapshot", "save", snapshot]):
+            done = run(*etcdctl, *words, env=env)
+            assert done.returncode == 0, done.stderr
+    assert os.path.exists(data_dir + b"/member/snap/db")
+    assert os.path.exists(snapshot)
+    assert run(script("etcdutl"), "snapshot", "status", snapshot, env=env).returncode == 0
+
+
+def test_bound_child_gets_its_arguments_and_only_the_given_variables(env, tmp_path):
+    with (tmp_path / "output").open("wb") as output:
+        start_bound_child(["env", os.fsdecode(b"WORD=" + ODD)], env, output).wait()
+    wanted = {os.fsencode(f"{name}={value}") for name, value in env.items()} | {b"WORD=" + ODD}
+    assert {*(tmp_path / "output").read_bytes().splitlines()} == wanted
+
+
+def test_program_that_calls_main_with_other_arguments_is_not_repeated():
+    program = (
+        "import sys; from kvorum.cli.etcdctl import main; print('once', flush=True);"
+        " sys.argv = ['etcdctl', 'version']; main()"
+    )
+    done = run(sys.executable, "-c", program, env=server_environment(ASCII))
+    assert done.stdout.startswith(b"once\netcdctl version")
