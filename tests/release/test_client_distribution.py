@@ -22,6 +22,8 @@ SOURCE = ROOT / "src"
 CLIENT = tomllib.loads((ROOT / "client/pyproject.toml").read_text())
 TESTING = tomllib.loads((ROOT / "testing/pyproject.toml").read_text())
 FULL = tomllib.loads((ROOT / "pyproject.toml").read_text())
+OLDEST_PROTOBUF = "5.26"
+"""The first release of 5. The server needs a later one."""
 
 
 def test_version_and_requirements_are_those_of_kvorum():
@@ -29,7 +31,9 @@ def test_version_and_requirements_are_those_of_kvorum():
     assert client["version"] == full["version"] == __version__
     assert client["requires-python"] == full["requires-python"]
     optional = [line for extra in client["optional-dependencies"].values() for line in extra]
-    assert {*client["dependencies"], *optional} <= {*full["dependencies"]}
+    assert {*optional} <= {*full["dependencies"]}
+    (protobuf,) = (line for line in full["dependencies"] if line.startswith("protobuf"))
+    assert client["dependencies"] == [re.sub(r">=[\d.]+", f">={OLDEST_PROTOBUF}", protobuf)]
 
 
 def test_fixtures_need_the_client_of_their_version_and_what_kvorum_needs():
@@ -74,6 +78,10 @@ def run(*command, **env):
     return done.stdout
 
 
+def guide():
+    return "".join(re.findall(r"```python\n(.*?)```", (ROOT / "docs/guide.md").read_text(), re.S))
+
+
 def install(environment, *words):
     run(sys.executable, "-m", "venv", "--without-pip", environment)
     python = environment / "bin/python"
@@ -102,13 +110,37 @@ def test_installs_from_a_git_url(tmp_path):
 
 
 @pytest.mark.extended
+def test_calls_work_with_the_oldest_protobuf(tmp_path):
+    python = install(tmp_path / "venv", ROOT / "client", f"protobuf=={OLDEST_PROTOBUF}")
+    services = """
+import asyncio, contextlib, os
+from kvorum.client import Client
+from kvorum.errors import UserNotFoundError
+
+async def call_services():
+    user, password = os.environ["ETCDCTL_USER"].split(":")
+    async with Client([os.environ["ETCDCTL_ENDPOINTS"]], user=user, password=password) as client:
+        assert len((await client.cluster.member_list()).members) == 1
+        assert (await client.maintenance.status()).dbSize
+        assert [part async for part in client.maintenance.snapshot()]
+        assert (await client.auth.user_list()).users == ["root"]
+        with contextlib.suppress(UserNotFoundError):
+            assert not await client.auth.user_get("missing")
+
+asyncio.run(call_services())
+"""
+    with EtcdCluster(tmp_path / "cluster", auth=True) as cluster:
+        assert "\n3.6." in run(python, "-c", guide(), **cluster.env)
+        run(python, "-c", services, **cluster.env)
+
+
+@pytest.mark.extended
 def test_guide_runs_against_stock_with_mtls(python, tmp_path):
-    guide = "".join(re.findall(r"```python\n(.*?)```", (ROOT / "docs/guide.md").read_text(), re.S))
     with EtcdCluster(tmp_path, binary=str(require_stock_36().etcd), tls=True) as cluster:
         env = cluster.env
         assert env["ETCDCTL_ENDPOINTS"].startswith("https://")
         assert "ETCDCTL_KEY" in env
-        assert "\n3.6." in run(python, "-c", guide, **env)
+        assert "\n3.6." in run(python, "-c", guide(), **env)
 
 
 @pytest.mark.extended
