@@ -107,6 +107,12 @@ def test_yaml_formats_keep_any_language_readable(site: Site) -> None:
     site.etcd.delete(KEY)
 
 
+def test_diff_of_json_shows_white_space_if_nothing_else_has_changed(site: Site) -> None:
+    rows = diff_of(site, '{"a":1}', '{"a": 1}\n')["rows"]
+    assert rows == [[True, [1, '{"a":1}'], [1, '{"a": 1}']], [True, None, [2, ""]]]
+    assert diff_of(site, '{"a":1}', '{"a":1}')["rows"] == []
+
+
 def test_history_shows_a_change_of_white_space(site: Site) -> None:
     versions = versions_of(site, KEY, "a", "a ", "a\r\n")
     assert [version["changes"] for version in versions[1:]] == [

@@ -434,11 +434,18 @@ def test_history_of_a_secret_says_that_hidden_data_changed_and_offers_no_restore
 
 
 def test_diff_draws_changed_white_space(site: Site, tab: Tab) -> None:
-    for value in ("one\ntwo\n\nend", "one\r\ntwo \n\r\nend"):
+    for value in ("one\ntwo\n\nend", "one\r\ntwo \n\r\n\ufeffend"):
         site.etcd.put("/spaces", value)
     tab.open(site.root, "keys", key="/spaces", tab="history")
-    tab.lists(".diff mark", ["␍", "·", "␍"])
+    tab.lists(".diff mark", ["␍", "·", "␍", "<BOM>"])
     site.etcd.delete("/spaces")
+
+
+def test_table_shortens_a_long_key(site: Site, tab: Tab) -> None:
+    site.etcd.put(key := "/long/" + "k" * 5000, "v")
+    tab.open(site.root, "keys", prefix="/long/")
+    tab.lists(".children a", ["k" * 300 + "…"])
+    site.etcd.delete(key)
 
 
 def test_diff_marks_a_change_late_in_a_long_line(site: Site, tab: Tab) -> None:

@@ -33,6 +33,8 @@ def compare(values: list[Value | None]) -> Document:
         form for one in present for form in one.formats if all(form in v.formats for v in present)
     ]
     before, after = (one.render((shared or one.formats)[0]) if one else "" for one in values)
+    if before == after and "json" in shared:  # indenting hides white space
+        before, after = (one.render("text") for one in present)
     rows: list[Row] = []
     marks: list[list[list[tuple[int, int]]]] = []
     size, is_truncated = 0, False

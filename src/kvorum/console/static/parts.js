@@ -42,10 +42,11 @@ export const secretNote = (reveal) =>
 export const replayWarning = () =>
   page.cluster.may_be_stock && " For that, stock etcd loads its whole history, and delays writes.";
 
-const SYMBOLS = { " ": "·", "\t": "→", "\r": "␍" };
+const SYMBOLS = { " ": "·", "\t": "→", "\r": "␍", "\ufeff": "<BOM>" };
 
-/** Draws the white space of a change that has nothing else, and every carriage return. */
-const visible = (text) => text.replace(text.trim() ? /\r/g : /[ \t\r]/g, (char) => SYMBOLS[char]);
+/** Draws the white space of a change that has nothing else, and every CR and byte order mark. */
+const visible = (text) =>
+  text.replace(text.trim() ? /[\r\ufeff]/g : /[ \t\r\ufeff]/g, (char) => SYMBOLS[char]);
 
 /** `spans` are [start, end], in code points. */
 function withMarks(text, spans) {

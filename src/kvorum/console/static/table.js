@@ -14,6 +14,7 @@ import {
   href,
   plural,
   scan,
+  shortened,
   size,
   table,
   textInput,
@@ -84,7 +85,8 @@ function rows(args, total, signal) {
     fill(cells.get(path), counts.has(path) ? plural(counts.get(path), "key") : instead);
   const row = ({ path, name, is_prefix, size: bytes, revision, lease, summary }) => {
     const kind = is_prefix ? "prefix" : "key";
-    const link = h(`a.mono.${kind}`, { href: href("keys", { [kind]: path }), title: path }, name);
+    const target = { href: href("keys", { [kind]: path }), title: path };
+    const link = h(`a.mono.${kind}`, target, shortened(name));
     if (!is_prefix)
       return [
         link,
