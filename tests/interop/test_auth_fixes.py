@@ -59,6 +59,28 @@ def test_auth_status_needs_no_login_since_3_7() -> None:
         assert target.answer(STATUS, "wrong.1") == BAD_TOKEN
 
 
+def test_user_without_roles_lists_members_and_alarms_and_gets_the_status() -> None:
+    """21549 and 21811."""
+    with secured("kvorum") as (_, target):
+        for method, request in (
+            ("Cluster/MemberList", rpc.MemberListRequest()),
+            ("Maintenance/Alarm", rpc.AlarmRequest()),
+            ("Maintenance/Status", rpc.StatusRequest()),
+        ):
+            call = step(method, request, lambda _: "served")
+            assert target.answer(call, target.token("nobody")) == "served"
+
+
+def test_call_without_a_valid_token_is_counted() -> None:
+    """21329."""
+    with secured("kvorum") as (server, target):
+        assert target.answer(get(b"a1"), "wrong.1") == BAD_TOKEN
+        with urlopen(f"http://{server.target}/metrics", timeout=DEADLINE_S) as response:
+            lines = response.read().decode().splitlines()
+    row = 'grpc_server_handled_total{grpc_code="Unauthenticated",grpc_method="Range",'
+    assert [line.split()[-1] for line in lines if line.startswith(row)] == ["1"]
+
+
 def test_endpoint_command_with_cluster_flag_logs_in() -> None:
     """21530, and 14132: a connection to another endpoint lost the token."""
     with secured("kvorum") as (server, _):

@@ -12,6 +12,9 @@ from subprocess import PIPE
 import pytest
 
 from kvorum import Etcd
+from kvorum.cli.etcdctl.commands.get import get, range_fields
+from kvorum.cli.shared.cobra import flag_set_of
+from kvorum.client import Client
 from tests.programs import start_program
 from tests.robustness.calls import Calls
 from tests.runbook.commands import OURS, etcdctl, output_of
@@ -138,3 +141,17 @@ def test_input_beyond_64_mib_is_not_read(server: Server, words: str) -> None:
     done = etcdctl(f"--endpoints={server.target}", *words.split(), stdin=bytes(2**26 + 1))
     assert done.returncode == 1
     assert done.stderr.startswith("Error: standard input has more than 67108864 bytes")
+
+
+async def test_member_change_right_after_another_is_accepted(other: Server) -> None:
+    async with Client([other.target]) as client:
+        (member,) = (await client.cluster.member_list()).members
+        for _ in range(20):
+            await client.cluster.member_update(member.ID, list(member.peerURLs))
+        assert [*(await client.cluster.member_list()).members] == [member]
+
+
+def test_get_sends_a_negative_revision_as_zero() -> None:
+    flags = flag_set_of(get, [])
+    flags.parse(["--rev=-1"])
+    assert range_fields(["a"], flags.values)["revision"] == 0

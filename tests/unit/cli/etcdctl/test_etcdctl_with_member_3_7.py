@@ -78,3 +78,7 @@ def test_no_module_is_loaded_before_ctrl_c_is_handled() -> None:
     words = [sys.executable, "-c", program]
     loaded = subprocess.check_output(words, env=server_environment(), text=True).split()
     assert set(loaded) <= {"__future__", "kvorum", "kvorum.cli"}
+
+
+def test_status_fields_have_the_raft_term_once(server: Server) -> None:
+    assert etcdctl(server, "endpoint status --write-out=fields").stdout.count('"RaftTerm"') == 1

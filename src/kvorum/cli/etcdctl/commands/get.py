@@ -112,7 +112,7 @@ def range_fields(words: Sequence[str], flags: Mapping[str, Any]) -> dict[str, An
         "key": key,
         "range_end": range_end,
         "limit": flags["limit"],
-        "revision": flags["rev"],
+        "revision": max(flags["rev"], 0),
         "sort_order": order,
         "sort_target": target,
         "serializable": serializable,
