@@ -13,6 +13,7 @@ from pathlib import Path
 import pytest
 
 from kvorum.ops.upgrade.process_lookup import identity_of, is_alive
+from kvorum.testing import EtcdCluster
 from tests.stock import require_stock
 from tests.waiting import wait_until
 
@@ -347,3 +348,10 @@ def test_members_die_with_the_test_process(
             controller.kill()
             for identity in filter(is_alive, identities):
                 os.kill(int(identity.partition(":")[0]), signal.SIGKILL)
+
+
+@pytest.mark.slow
+def test_cluster_starts_and_logs_in_a_directory_with_a_comma(tmp_path):
+    with EtcdCluster(tmp_path / "My Projects, old") as cluster:
+        (log,) = cluster.directory.glob("*.log")
+        assert "ready to serve client requests" in log.read_text()

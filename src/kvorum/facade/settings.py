@@ -93,4 +93,6 @@ def read_environment(overrides: Settings) -> tuple[str, Settings]:
         user, _, password = user.partition(":")
     tls = TlsOptions(ca_file=read("CACERT"), cert_file=read("CERT"), key_file=read("KEY"))
     settings = Settings(user=user, password=password, tls=None if tls == TlsOptions() else tls)
-    return read("ENDPOINTS") or DEFAULT_ENDPOINT, settings | overrides
+    # etcdctl reads the list as CSV, and so drops the quotes that a container's env file keeps.
+    endpoints = re.sub(r'(^|,)"([^"]*)"(?=,|$)', r"\1\2", read("ENDPOINTS") or DEFAULT_ENDPOINT)
+    return endpoints, settings | overrides

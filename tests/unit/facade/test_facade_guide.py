@@ -8,7 +8,7 @@ from typing import Any
 
 import pytest
 
-from kvorum import DeadlineExceededError, Hold
+from kvorum import DeadlineExceededError, Etcd, Hold
 
 PAGE = Path(__file__).parents[3] / "docs" / "guide.md"
 
@@ -37,3 +37,10 @@ def test_guide_examples_run(endpoint: str, monkeypatch: pytest.MonkeyPatch) -> N
                 names[loop]()
     assert calls[0]["guard"] is calls[1]["guard"]
     assert calls[2]["lease"] is not calls[3]["lease"]
+
+
+@pytest.mark.parametrize("form", ['"{0}"', '"{0},{0}"', '"{0}","{0}"', '{0},"{0}"'])
+def test_from_env_drops_quotes_around_endpoints_as_etcdctl_does(form, endpoint, monkeypatch):
+    monkeypatch.setenv("ETCDCTL_ENDPOINTS", form.format(endpoint))
+    with Etcd.from_env() as etcd:
+        assert etcd.get("missing") is None

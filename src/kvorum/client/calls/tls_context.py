@@ -148,5 +148,7 @@ def new_context(
         except ssl.SSLError as error:
             if "KEY_VALUES_MISMATCH" in str(error):
                 raise ConfigError("tls: private key does not match public key") from error
+            if "NO_CERTIFICATE_ASSIGNED" in str(error):  # OpenSSL has one slot for each key type
+                raise ConfigError("tls: private key type does not match public key type") from error
             raise ConfigError(f"{files.cert_file}, {files.key_file}: {error}") from error
     return context

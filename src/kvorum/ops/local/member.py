@@ -121,6 +121,8 @@ class LocalMember:
 
     def command(self) -> list[str]:
         secured = Certificates(self.folder).member_flags() if self.is_secured else []
+        # The flag is a list without quoting. `start` sends stderr to the same file.
+        log_output = "stderr" if "," in str(self.log_path) else self.log_path
         return [
             *self.program,
             f"--name={self.name}",
@@ -131,7 +133,7 @@ class LocalMember:
             f"--initial-advertise-peer-urls={self.peer_url}",
             f"--initial-cluster={self.initial_cluster}",
             f"--initial-cluster-state={self.initial_cluster_state}",
-            f"--log-outputs={self.log_path}",
+            f"--log-outputs={log_output}",
             *secured,
             *self.extra_flags,
         ]

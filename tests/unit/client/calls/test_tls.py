@@ -9,9 +9,12 @@ from contextlib import suppress
 from pathlib import Path
 
 import pytest
+from cryptography.hazmat.primitives.asymmetric import ed25519
+from cryptography.hazmat.primitives.serialization import Encoding, NoEncryption, PrivateFormat
 
 from kvorum import Etcd
 from kvorum.client.calls.tls import ClientTls, TlsOptions
+from kvorum.errors import ConfigError
 from tests.certificates import Certificates, Pair
 from tests.seeds import seeds
 from tests.servers import start_server
@@ -71,6 +74,14 @@ def test_each_connection_uses_the_last_valid_files(tmp_path, monkeypatch):
             client = tls.context if draw.random() < 0.7 else tls.go_context
             seen = {name: name_seen_by(server, client) for name, server in servers.items()}
             assert seen == dict.fromkeys(cas) | {trusted: presented}
+
+
+def test_key_of_another_type_fails_with_gos_text(tmp_path):
+    cert, key = Certificates(tmp_path).client
+    other = ed25519.Ed25519PrivateKey.generate()
+    key.write_bytes(other.private_bytes(Encoding.PEM, PrivateFormat.PKCS8, NoEncryption()))
+    with pytest.raises(ConfigError, match="tls: private key type does not match public key type"):
+        ClientTls(TlsOptions(cert_file=str(cert), key_file=str(key)), verify=True)
 
 
 def test_invalid_files_are_logged_once_and_deleted_ones_never(tmp_path, caplog):
