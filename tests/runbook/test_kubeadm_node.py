@@ -159,15 +159,25 @@ def test_doctor_names_a_copy_of_the_manifest(node: Node) -> None:
 
 
 @pytest.mark.extended
-def test_user_who_cannot_read_the_manifest_is_told_to_be_root(tmp_path: Path) -> None:
+@pytest.mark.parametrize(
+    ("name", "mode", "text"),
+    [
+        ("etcd.yaml", 0, "run as root"),
+        ("etcd.yaml", 0o600, "etcd.yaml, line 2: "),
+        ("etcd.bak", 0, "etcd.bak cannot be read"),
+    ],
+)
+def test_unreadable_manifest_is_named(name: str, mode: int, text: str, tmp_path: Path) -> None:
     if reason := why_not():
         pytest.skip(reason)
-    (manifest := tmp_path / "etcd.yaml").touch(mode=0)
+    (manifest := tmp_path / "etcd.yaml").write_text("metadata: {name: etcd}")
+    (tmp_path / name).write_text("kind: Pod\nspec: a: b")
+    (tmp_path / name).chmod(mode)
     # The command falls back to the default endpoint, so it gets a network of its own.
     unprivileged = ["unshare", "--net", "setpriv", "--bounding-set=-all", "--inh-caps=-all"]
     command = [*unprivileged, *KVORUM_ON_NODE, manifest, "doctor", "--dial-timeout=200ms"]
     done = subprocess.run(command, capture_output=True, text=True, timeout=DEADLINE_S, check=False)
-    assert (done.returncode, "run as root" in done.stderr) == (FAILED, True), done.stderr
+    assert (done.returncode, text in done.stderr) == (FAILED, True), done.stderr
 
 
 @pytest.mark.extended

@@ -13,6 +13,7 @@ covers where those two differ. Deliberate differences from both:
 - a failed write to stdout exits with code 6 (stock ignores it)
 - auth enable succeeds if the role root exists but is not granted to the user root
 - user add, passwd: --interactive=false reads the whole line, and rejects an empty one
+- a user name or password that is not UTF-8 is an error (stock sends it)
 - passwords and tokens are never logged (stock prints them with --debug)
 - --discovery-srv uses the name server in KVORUM_DNS_SERVER (address:port), if set
 """
