@@ -122,6 +122,13 @@ async def test_joiner_decides_nothing_before_its_addition(
         assert joiner.forms() == [form]
 
 
+async def test_joiner_that_is_the_first_founder_is_not_an_only_member(tmp_path: Path) -> None:
+    async with joining(tmp_path) as joiner:
+        await joiner.commit([ADDITION])
+        await joiner.commit_proposal(0)
+        assert joiner.forms() == [V2]
+
+
 async def test_joiner_restarted_as_a_founder_writes_no_bootstrap_entries(tmp_path: Path) -> None:
     async with joining(tmp_path) as joiner:
         joiner.cluster.plan = PLAN
