@@ -330,13 +330,15 @@ class Lmdb:
     commit before it durable, and may itself be undone.
     """
 
-    def __init__(self, kernel: Kernel, path: str, *, sync: bool = True, **options: Any) -> None:
+    def __init__(self, kernel: Kernel, path: bytes, *, sync: bool = True, **options: Any) -> None:
         self._process = process = kernel.thread.process
         self._disk: Disk = process.host.disk
         self._syncs = sync
         self._environment = lmdb.open(path, sync=False, **options)
         self._inode = (
-            None if options.get("readonly") else self._disk.inode(os.stat(path).st_ino, path)
+            None
+            if options.get("readonly")
+            else self._disk.inode(os.stat(path).st_ino, os.fsdecode(path))
         )
         process.resources[self] = self._environment.close
 
