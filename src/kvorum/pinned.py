@@ -24,6 +24,10 @@ from typing import NamedTuple, Self
 from kvorum.errors import KvorumError
 
 DESCRIPTORS = "/proc/self/fd"
+RENAME_REFUSED = (
+    "the file system may not allow a rename over an open file, like SMB (CIFS), which Kvorum does"
+    " not support"
+)
 
 
 class FilesLostError(KvorumError, FileNotFoundError):
@@ -96,12 +100,12 @@ class PinnedDirectory:
         """Rename `source` to `entry`. If that is the anchor, no thread sees it as lost."""
         anchor, target = self._anchor, self.path / entry
         if anchor is None or entry != anchor.name:
-            os.replace(source, target)
+            _rename_over(source, target)
             return
         successor = _hold(source)
         self._set_anchor(_Anchor(entry, (*anchor.fds, successor)))
         try:
-            os.replace(source, target)
+            _rename_over(source, target)
             anchor = _Anchor(entry, (successor,))
         finally:
             self._set_anchor(anchor)
@@ -162,6 +166,34 @@ class PinnedPath(PosixPath):
         return (path for path in self.iterdir() if Path(path.name).match(pattern))
 
 
+class HeldFile:
+    """A file that is held open only to recognize it.
+
+    A stored `stat` would not do: on some FUSE mounts, a rename changes the inode number. Closing
+    the descriptor releases none of the process's locks on the file, because it has `O_PATH`.
+    """
+
+    def __init__(self) -> None:
+        self._fd = -1
+
+    def open(self, path: Path) -> None:
+        self._fd = _hold(path)
+
+    def is_at(self, path: Path) -> bool:
+        """Return whether `path` leads to this file. It may block.
+
+        Raises:
+            OSError: `path` leads nowhere, or this is closed.
+        """
+        return os.path.samestat(path.stat(), os.fstat(self._fd))
+
+    def close(self) -> None:
+        """Idempotent."""
+        fd, self._fd = self._fd, -1
+        if fd >= 0:
+            os.close(fd)
+
+
 def pin(path: Path, fd: int) -> None:
     """Make the file `path`, open as `fd`, the anchor of its directory, if that can be pinned.
 
@@ -173,11 +205,11 @@ def pin(path: Path, fd: int) -> None:
 
 
 def replace_own(source: Path, target: Path) -> None:
-    """Rename `source` over `target`, which may be an anchor."""
+    """Rename `source` over `target`, which may be open, and an anchor."""
     if isinstance(target, PinnedPath):
         target.directory.replace(source, target.entry)
     else:
-        os.replace(source, target)
+        _rename_over(source, target)
 
 
 def child_arguments(*arguments: str | Path) -> tuple[list[str], list[int]]:
@@ -208,6 +240,16 @@ def name_files(error: BaseException) -> None:
     for field in ("filename", "filename2"):
         if isinstance(name := getattr(error, field, None), str):
             setattr(error, field, name_directories(name))
+
+
+def _rename_over(source: Path, target: Path) -> None:
+    try:
+        os.replace(source, target)
+    except OSError as error:
+        # The caller has just created `source` in that directory, so it has the permission.
+        if error.errno == errno.EACCES:
+            error.strerror = f"{error.strerror}: {RENAME_REFUSED}"
+        raise
 
 
 def _make_absolute(path: Path) -> Path:

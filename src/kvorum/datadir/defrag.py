@@ -20,6 +20,7 @@ from kvorum.durable import discard, fsync_directory
 from kvorum.errors import ConfigError, CorruptionError
 from kvorum.golang.text import format_size
 from kvorum.logs.logger import Logger
+from kvorum.pinned import replace_own
 from kvorum.storage import Backend
 from kvorum.storage.bbolt import BoltLayout
 from kvorum.storage.bulk import copy_database
@@ -65,7 +66,7 @@ def defrag(data_dir: Path, progress: Progress | None = None) -> DefragResult:
                 else:
                     _rewrite(source, temporary, progress)
             copy_owner(path, temporary)
-            os.rename(temporary, path)
+            replace_own(temporary, path)
         except BaseException:
             temporary.unlink(missing_ok=True)
             raise

@@ -42,6 +42,7 @@ from kvorum.datadir.stored_state import (
 from kvorum.durable import discard, fsync_directory
 from kvorum.errors import ConfigError, CorruptionError, DecodeError
 from kvorum.logs.logger import Logger
+from kvorum.pinned import replace_own
 from kvorum.proto.etcdserver_pb2 import Metadata
 from kvorum.proto.raftpb import Entry, Snapshot
 from kvorum.proto.versions import Version
@@ -187,7 +188,7 @@ def _import(options: ImportOptions, log: Logger, progress: Progress | None) -> N
                 f"about {source.size_bytes} bytes of disk space and start again"
             ) from error
         size_bytes = source.size_bytes
-    target.rename(options.database)
+    replace_own(target, options.database)
     fsync_directory(options.snap_dir)
     if path != options.database:
         path.unlink(missing_ok=True)

@@ -14,7 +14,14 @@ def copy_owner(original: Path, replacement: Path) -> None:
     """If run as root, give `replacement` the owner and group of `original`."""
     owner = original.stat()
     if os.geteuid() == 0 and owner.st_uid != replacement.stat().st_uid:
-        os.chown(replacement, owner.st_uid, owner.st_gid, follow_symlinks=False)
+        try:
+            os.chown(replacement, owner.st_uid, owner.st_gid, follow_symlinks=False)
+        except PermissionError as error:
+            error.strerror = (
+                f"{error.strerror}: root lacks CAP_CHOWN to give the copy to the owner of"
+                f" {original.name}; run this command as user {owner.st_uid}"
+            )
+            raise
 
 
 def chown_to_member(snap_dir: Path, wal_dir: Path, *others: Path) -> None:

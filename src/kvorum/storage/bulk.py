@@ -19,6 +19,7 @@ import lmdb
 
 from kvorum.durable import fsync_directory, start_writeback
 from kvorum.errors import ConfigError
+from kvorum.pinned import replace_own
 from kvorum.storage.buckets import BUCKETS, MARKS, TABLES, Bucket
 from kvorum.storage.dirlock import FileLock
 from kvorum.storage.environment import (
@@ -258,7 +259,7 @@ def make_database(path: Path, lock: FileLock) -> FileLock:
         writer.finish()
     new = FileLock(beside, wait_s=0)
     try:
-        os.replace(beside, path)
+        replace_own(beside, path)
         fsync_directory(path.parent)
     except BaseException:
         new.release()

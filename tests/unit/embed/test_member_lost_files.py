@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import asyncio
+import errno
 import os
 import shutil
 import subprocess
@@ -21,6 +23,7 @@ from kvorum.pinned import FilesLostError
 from kvorum.server.maintenance import file_monitor
 from kvorum.storage.bbolt import is_bolt
 from tests.robustness.test_cluster_disk_full import NO_MOUNT
+from tests.servers import http_request
 from tests.unit.embed.clusters import cluster_of_three
 from tests.unit.embed.test_member import config_of, open_files_below, put_and_get
 from tests.unit.server.members import NEVER_S, put, put_many
@@ -173,6 +176,57 @@ async def test_lost_path_fails_the_member(tmp_path: Path, data: Path, pattern: s
     messages = [event.message for event in events]
     assert messages.count("the member has lost its files") == 1
     assert not any("export" in message for message in messages)
+
+
+@pytest.mark.usefixtures("fast_monitor")
+@pytest.mark.parametrize("path", ["/health", "/health?serializable=true", "/readyz", "/livez"])
+async def test_only_member_without_its_files_fails_its_health_checks(data: Path, path: str) -> None:
+    async with member_at(data) as member:
+        target = member.client_urls[0].removeprefix("http://")
+        assert (await asyncio.to_thread(http_request, target, path)).status == 200
+        await wait_idle(member)
+        data.rename(data.with_name("moved"))
+        with pytest.raises(FilesLostError):
+            await in_time(member.wait_failed(), TIMEOUT_S)
+        assert (await asyncio.to_thread(http_request, target, path)).status == 503
+        assert not member.server.api.is_serving()
+
+
+async def test_lock_table_is_recognized_although_its_inode_number_changes(
+    data: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """As after a rename on mergerfs with `inodecalc=path-hash`."""
+
+    def renumbered(stat):
+        def wrapper(*arguments, **options):
+            status = stat(*arguments, **options)
+            return os.stat_result((status[0], status.st_ino + 1, *status[2:]))
+
+        return wrapper
+
+    async with member_at(data) as member:
+        with monkeypatch.context() as patch:
+            patch.setattr(os, "stat", renumbered(os.stat))
+            patch.setattr(os, "fstat", renumbered(os.fstat))
+            await (await member.server.snapshot_sources.open_for_client()).close()
+
+
+@pytest.mark.parametrize("directory", ["new", "stock's", "own"])
+async def test_refused_rename_names_the_file_system(
+    data: Path, monkeypatch: pytest.MonkeyPatch, directory: str
+) -> None:
+    def replace_as_on_smb(source, target, replace=os.replace):
+        if Path(target).name == "db":
+            raise PermissionError(errno.EACCES, "Permission denied", os.fspath(source))
+        replace(source, target)
+
+    if directory != "new":
+        async with member_at(data, format_on_stop="etcd" if directory == "stock's" else "kvorum"):
+            pass
+    monkeypatch.setattr(os, "replace", replace_as_on_smb)
+    with pytest.raises((OSError, KvorumError), match=r"file system .* SMB"):
+        async with member_at(data) as member:
+            await member.server.api.defragment()
 
 
 async def test_link_and_chdir_are_no_loss(

@@ -81,7 +81,7 @@ def log_start_failure(logger: Logger, error: BaseException) -> int:
 def _reason(error: BaseException) -> str:
     """Format an OS error as Go does."""
     if isinstance(error, OSError) and error.strerror and error.filename:
-        return f"{error.filename}: {error.strerror.lower()}"
+        return f"{error.filename}: {error.strerror[0].lower()}{error.strerror[1:]}"
     return describe_error(error)
 
 

@@ -12,6 +12,7 @@ from kvorum.errors import (
     NoLeaderError,
     RequestTimeoutError,
     StatusError,
+    StoppedError,
     WireError,
 )
 from kvorum.proto import entries
@@ -122,6 +123,8 @@ class MaintenanceApi:
         return hashed.value, hashed.compact_revision, hash_revision
 
     async def check_read(self, *, linearizable: bool) -> None:
+        if self._node.is_stopped():  # an embedded member outlives its fatal error
+            raise StoppedError
         if linearizable:
             if self._node.is_stalled:
                 raise StatusError(Code.UNAVAILABLE, DISK_STALLED)
@@ -131,7 +134,8 @@ class MaintenanceApi:
 
     def is_serving(self) -> bool:
         stops = self._options.stop_grpc_service_on_defrag
-        return not (stops and self._maintenance.defragmenter.is_running)
+        is_paused = stops and self._maintenance.defragmenter.is_running
+        return not (is_paused or self._node.is_stopped())
 
     def on_serving_changed(self, listener: Callable[[], None]) -> Callable[[], None]:
         listeners = self._maintenance.defragmenter.listeners
