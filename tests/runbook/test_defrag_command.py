@@ -196,6 +196,20 @@ async def test_keep_revisions_keeps_history() -> None:
                 await client.kv.get(b"key", revision=6)
 
 
+@pytest.mark.parametrize("kind", ["kvorum", "stock3.6"])
+async def test_repeated_physical_compaction_is_rejected_after_the_deletes(kind: str) -> None:
+    flags = ["--compaction-batch-limit=1", "--compaction-sleep-interval=20ms"]
+    with start_cluster([kind], flags=flags) as cluster:
+        (server,) = cluster.members
+        async with Client([server.client_url]) as client:
+            for _ in range(50):
+                revision = (await client.kv.put(b"key", b"")).header.revision
+            await client.kv.compact(revision)
+            with pytest.raises(CompactedError):
+                await client.kv.compact(revision, physical=True, timeout_s=DEADLINE_S)
+        server.wait_log("finished scheduled compaction", deadline_s=0)
+
+
 def test_skipped_cluster_check_still_checks_the_endpoints() -> None:
     with start_cluster() as cluster:
         at, skip = f"--endpoints={cluster.endpoints[0]}", "--skip-healthcheck-cluster-endpoints"

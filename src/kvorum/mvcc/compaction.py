@@ -105,6 +105,9 @@ class Compaction:
 
         Compactions run in request order. Their deletes wait for pins of older revisions. Later
         reads need none of these rows, so they cannot starve a compaction.
+
+        The deletes also wait for a defragmentation, as in stock. It would replay them onto its
+        copy, which then starts with thin pages, and they would fill the batch in its last round.
         """
         store = self._store
         if self.done or (self._hashing is None and self._is_blocked()):
@@ -141,7 +144,9 @@ class Compaction:
         return bool(rows)
 
     def _is_blocked(self) -> bool:
-        """Return whether to wait for pins. Revokes them once that has taken too long."""
+        """Return whether to wait. Revokes the pins once they have taken too long."""
+        if self._store.backend.is_rewriting:
+            return True
         if self._store.pins.has_before(self.revision):
             if self._blocked_s is None:
                 self._blocked_s = monotonic()

@@ -4,7 +4,7 @@ Another process copies one snapshot of the file, plus the rows appended meanwhil
 makes the copy equal to the live file:
 
 - Changes are tracked from before that snapshot. Rows appended to the bucket `key` are found after
-  the copy's last row; every other change (compaction, leases, …) is tracked by its key.
+  the copy's last row; every other change (leases, users, …) is tracked by its key.
 - Each round replays the tracked keys and appended rows with their current values. Changes during a
   round are tracked for the next.
 - The last round runs while commits are paused and writes accumulate in memory.
@@ -94,7 +94,6 @@ class Rewrite:
             for start in range(0, len(keys), CHUNK_ROWS):
                 part = keys[start : start + CHUNK_ROWS]
                 chunk = Batch()
-                chunk.packs = False  # the new file would grow by the neighbors' pages
                 values = [used.get(bucket, key) for key in part]
                 chunk.rows[bucket.index].update(zip(part, values, strict=True))
                 yield chunk

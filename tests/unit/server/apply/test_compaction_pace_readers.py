@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import sys
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from contextlib import contextmanager
 from functools import partial
 from pathlib import Path
@@ -111,19 +111,23 @@ def test_batch_is_not_packed_if_a_reader_saw_only_a_part_of_it(tmp_path: Path, p
         assert not batch.packs
 
 
-def test_replay_of_a_compaction_grows_the_copy_like_plain_deletes(tmp_path: Path) -> None:
-    def size_after(delete: Callable[[Store], None]) -> int:
-        with with_history(tmp_path / delete.__name__) as store:
-            backend = store.backend
-            rewrite = copied(backend, tmp_path / "copy")
-            delete(store)
-            backend.commit()
+@pytest.mark.parametrize("end", ["installed", "failed"])
+def test_deletes_wait_for_a_defragmentation_but_the_hash_does_not(tmp_path: Path, end: str) -> None:
+    with with_history(tmp_path / "db") as store:
+        backend = store.backend
+        rewrite = copied(backend, tmp_path / "copy")
+        store.compaction_hashes.enabled = True
+        compaction = store.compact(store.revision)
+        while store.step_compaction():
+            pass
+        assert (compaction.is_hashing, compaction.rows_removed) == (False, 0)
+        assert compaction.made is not None
+        if end == "installed":
             hold(backend, rewrite)
-            for chunk in backend.chunks(rewrite):
-                chunk.packs &= delete is compact
-                rewrite.write(chunk)
             install(backend, rewrite)
-            assert backend.count(KEY) == KEYS
-            return backend.size()
-
-    assert size_after(compact) <= size_after(delete_plainly)
+        else:
+            backend.forget_rewrite(rewrite)
+            rewrite.close()
+        while store.step_compaction():
+            pass
+        assert (compaction.done, compaction.rows_removed) == (True, KEYS // 10)
