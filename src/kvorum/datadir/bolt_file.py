@@ -14,8 +14,11 @@ from kvorum.pinned import name_files, replace_own
 from kvorum.storage.bbolt import write_bolt
 from kvorum.storage.buckets import BUCKETS, Bucket
 from kvorum.storage.files import DatabaseFile, Progress, Row
+from kvorum.storage.lmdb_file import LmdbFile
 
 MIGRATING: Final = f"{TEMP_PREFIX}.migrating"
+EXPORT_SIZE_FACTOR: Final = 2
+"""A bbolt file can be this much larger than the LMDB file: 1.9 times, for values of 2,050 bytes."""
 _MODE: Final = 0o600
 
 
@@ -54,9 +57,10 @@ def write_temp_bolt(
     except OSError as error:
         name_files(error)
         path.unlink(missing_ok=True)
+        factor = EXPORT_SIZE_FACTOR if isinstance(source, LmdbFile) else 1
         raise ConfigError(
-            f"{path} cannot be written: {error}; nothing was changed. About"
-            f" {source.size_bytes} bytes are needed"
+            f"{path} cannot be written: {error}; nothing was changed. Up to"
+            f" {factor * source.size_bytes} bytes are needed"
         ) from error
     except BaseException:
         path.unlink(missing_ok=True)

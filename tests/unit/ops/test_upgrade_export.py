@@ -2,18 +2,25 @@
 
 from __future__ import annotations
 
+import asyncio
 import os
 import subprocess
 from pathlib import Path
+from unittest.mock import Mock
 
 import pytest
 
+from kvorum.datadir import bolt_file
+from kvorum.errors import ConfigError
 from kvorum.ops.errors import OperationError
+from kvorum.ops.implementation import STOCK
 from kvorum.ops.upgrade.export import Export
-from kvorum.ops.upgrade.migration import check_export
+from kvorum.ops.upgrade.migration import check_export, conversion_needs
 from kvorum.ops.upgrade.process_lookup import Directories, Process
 from kvorum.proto.versions import NEWEST_STOCK, Version
 from kvorum.storage.bbolt import is_bolt
+from kvorum.storage.lmdb_file import LmdbFile
+from tests.exhaustion import no_file_above
 from tests.network.namespace import why_not
 from tests.unit.server.members import put, rows, running
 
@@ -76,3 +83,20 @@ def test_way_back_needs_the_directories_that_a_container_mounts_elsewhere(
         process, host = Process(Path(f"/proc/{member.pid}")), tmp_path / "on host"
         assert any(finding.blocks for finding in check_export("m1", process)) == is_refused
         assert is_refused or process.directories() == Directories(host, host / "member/wal")
+
+
+async def test_space_that_is_asked_for_holds_the_largest_export(tmp_path, monkeypatch) -> None:
+    monkeypatch.setattr("kvorum.ops.upgrade.migration.DISK_SPACE_BYTES_MIN", 0)
+    async with running(tmp_path) as server:
+        await asyncio.gather(*(put(server, b"%d" % n, bytes(2_050)) for n in range(2_000)))
+    database = tmp_path / "member/snap/db"
+    with LmdbFile.open(database) as source:
+        export_bytes = bolt_file.write_temp_bolt(source, {}, None).stat().st_size
+        assert export_bytes > 1.5 * source.size_bytes
+        member = Mock(status=Mock(dbSize=source.size_bytes))
+        with no_file_above(export_bytes // 2), pytest.raises(ConfigError) as refused:
+            bolt_file.write_temp_bolt(source, {}, None)
+    process = Mock(directories=lambda: None, written=lambda _: [database])
+    (need,) = conversion_needs(member, process, Mock(implementation=STOCK))
+    assert need.size_bytes >= export_bytes
+    assert f"{need.size_bytes} bytes are needed" in str(refused.value)
