@@ -1,1 +1,1 @@
-"""Kvorum beside stock etcd 3.5, in one run. How to use it: README.md."""
+"""Benchmarks of Kvorum beside stock etcd. README.md says how to run them."""

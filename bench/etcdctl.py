@@ -12,7 +12,6 @@ import compileall
 import os
 import shlex
 import subprocess
-import sys
 import time
 
 from tests.servers import start_server
@@ -50,9 +49,7 @@ def main() -> None:
     parser = argparse.ArgumentParser(prog="python -m bench.etcdctl", description=__doc__)
     parser.add_argument("servers", nargs="*", default=["stock 3.6", "pure"])
     add_round_flags(parser, 15)
-    words = sys.argv[1:]
-    is_count = len(words) == 1 and words[0].isdigit()  # how 0.5.0 took the rounds
-    chosen = parser.parse_args(["--rounds", *words] if is_count else words)
+    chosen = parser.parse_args()
     commands = commands_of(chosen.servers, parser)
     commands_of([f"{name}={command}ctl" for name, command in commands.items()], parser)
     (stock,) = commands_of(["stock 3.6"], parser).values()
