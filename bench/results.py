@@ -8,8 +8,11 @@ import statistics
 from collections.abc import Iterable, Sequence
 from dataclasses import asdict, dataclass, field, replace
 from pathlib import Path
+from typing import TypeVar
 
 from bench.ratios import Ratio, median_ratio, number
+
+T = TypeVar("T")
 
 Figures = dict[str, float]
 """By name and unit. An int is a count, such as of lost leases. Infinity is a timeout."""
@@ -35,6 +38,12 @@ class Result:
         # Six digits are more than any figure has, and keep the files short.
         rounded = json.loads(json.dumps(content), parse_float=lambda f: float(f"{float(f):.6g}"))
         path.write_text(json.dumps(rounded, indent=1) + "\n")
+
+    def without(self, server: str) -> Result:
+        def others(by_server: dict[str, T]) -> dict[str, T]:
+            return {name: value for name, value in by_server.items() if name != server}
+
+        return replace(self, releases=others(self.releases), rounds=list(map(others, self.rounds)))
 
     @property
     def figures(self) -> list[str]:
@@ -69,9 +78,9 @@ class Result:
             return replace(ratio, low=0) if ratio.high < 1 else None
         return ratio
 
-    def table(self, figures: Sequence[str] = (), servers: Sequence[str] = ()) -> str:
+    def table(self, figures: Sequence[str] = ()) -> str:
         """Return each server's values, and its ratios to the first server that has the figure."""
-        figures, servers = figures or self.figures, servers or list(self.releases)
+        figures, servers = figures or self.figures, list(self.releases)
         baselines = [
             next(name for name in servers if {*self.values(name, figure)} != {None})
             for figure in figures

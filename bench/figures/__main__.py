@@ -1,6 +1,6 @@
 """Measure the published figures, and rewrite their tables and the README's chart.
 
-    python -m bench.figures --archive PATH/etcd --previous PATH/etcd [NAME...]
+    python -m bench.figures --archive PATH/etcd [--previous PATH/etcd] [NAME...]
 
 Without --archive, nothing is measured: the pages are written from the existing result files.
 """
@@ -10,7 +10,6 @@ from __future__ import annotations
 import argparse
 import os
 import shlex
-import shutil
 import subprocess
 import sys
 import time
@@ -20,13 +19,23 @@ from bench.arguments import ROOT, SERVERS, commands_of, run
 from bench.chart import draw_ratios
 from bench.facts import busy_cores, release_of
 from bench.figures import tables
-from bench.figures.runs import ARCHIVE, PREVIOUS, PURE, README_RUNS, RESULTS, RUNS, STOCK, read
+from bench.figures.runs import (
+    ARCHIVE,
+    PREVIOUS,
+    PURE,
+    README_RUNS,
+    REGRESSION_RUNS,
+    RESULTS,
+    RUNS,
+    STOCK,
+)
 from bench.loadgen import LoadError
+from bench.results import Result
 from kvorum import __version__
 
 BUSY_CORES_MAX = 0.3
-UNFINISHED = ROOT / "build" / "figures"
-"""The rounds of a run that has failed stay here."""
+UNPUBLISHED = ROOT / "build" / "figures"
+"""All rounds of the last runs, including those of a failed run and of the previous release."""
 
 
 def checked_programs(chosen: argparse.Namespace, parser: argparse.ArgumentParser) -> dict[str, str]:
@@ -34,9 +43,7 @@ def checked_programs(chosen: argparse.Namespace, parser: argparse.ArgumentParser
     if unknown := [name for name in chosen.names if name not in RUNS]:
         parser.error(f"{unknown[0]!r} is not one of {', '.join(RUNS)}")
     paths = {ARCHIVE: chosen.archive, PURE: Path(sys.executable).with_name("etcd")}
-    if any(f"{{{PREVIOUS}}}" in RUNS[name] for name in chosen.names):
-        if chosen.previous is None:
-            parser.error("--previous is needed: bench/README.md says how to build that archive")
+    if chosen.previous:
         paths[PREVIOUS] = chosen.previous
     programs = {name: shlex.quote(str(path.absolute())) for name, path in paths.items()}
     commands_of([STOCK, *map("=".join, programs.items())], parser)
@@ -50,23 +57,26 @@ def checked_programs(chosen: argparse.Namespace, parser: argparse.ArgumentParser
     return programs | {"stock": SERVERS[STOCK]}
 
 
-def measure(name: str, programs: dict[str, str]) -> bool:
-    """Run a benchmark. Only if it succeeds is its result file replaced."""
+def measure(name: str, programs: dict[str, str]) -> Result | None:
+    """Run a benchmark. Only if it succeeds is its result file replaced, and its result returned."""
     module, *words = (word.format_map(programs) for word in shlex.split(RUNS[name]))
+    if PREVIOUS in programs and name in REGRESSION_RUNS:
+        words.append(f"{PREVIOUS}={programs[PREVIOUS]}")
     environment = os.environ | {"KVORUM_TEST_SERVER": programs[ARCHIVE]}
-    UNFINISHED.mkdir(parents=True, exist_ok=True)
-    path = UNFINISHED / f"{name}.json"
+    UNPUBLISHED.mkdir(parents=True, exist_ok=True)
+    path = UNPUBLISHED / f"{name}.json"
     path.unlink(missing_ok=True)
     command = [sys.executable, "-m", f"bench.{module}", f"--json={path}", *words]
     # In its own group, it gets one signal for a Ctrl-C. A second would abort its cleanup.
     with subprocess.Popen(command, cwd=ROOT, env=environment, process_group=0) as benchmark:
         try:
             if benchmark.wait():
-                return False
+                return None
         finally:
             benchmark.terminate()
-    shutil.move(path, RESULTS / path.name)
-    return True
+    result = Result.read(path)
+    result.without(PREVIOUS).write(RESULTS / path.name)
+    return result
 
 
 def measure_all(names: list[str], programs: dict[str, str]) -> list[str]:
@@ -77,9 +87,9 @@ def measure_all(names: list[str], programs: dict[str, str]) -> list[str]:
     for name in names:
         print(f"\n=== {name}", flush=True)
         started_s = time.monotonic()
-        if measure(name, programs):
+        if result := measure(name, programs):
             summary.append(f"{name}: {(time.monotonic() - started_s) / 60:.1f} min")
-            summary += [f"  {line}" for line in tables.regressions(read(name))]
+            summary += [f"  {line}" for line in tables.regressions(result)]
         else:
             failed.append(name)
     print("\n=== summary", *summary, sep="\n")
@@ -95,7 +105,8 @@ def main() -> None:
     about = f"of {', '.join(RUNS)} (default: the README's, which are the first {len(README_RUNS)})"
     parser.add_argument("names", nargs="*", metavar="NAME", help=about)
     parser.add_argument("--archive", type=Path, help="the etcd of this version's archive")
-    parser.add_argument("--previous", type=Path, help="the etcd of the previous release's archive")
+    about = "the etcd of the previous release's archive, to report regressions"
+    parser.add_argument("--previous", type=Path, help=about)
     chosen, failed = parser.parse_args(), []
     if chosen.archive:
         chosen.names = chosen.names or list(README_RUNS)

@@ -9,7 +9,7 @@ import statistics
 from pathlib import Path
 
 from bench.arguments import ROOT
-from bench.figures.runs import ARCHIVE, PREVIOUS, PURE, README_RUNS, RESULTS, RUNS, STOCK, read
+from bench.figures.runs import ARCHIVE, PREVIOUS, PURE, README_RUNS, RESULTS, STOCK, read
 from bench.ratios import Ratio, number
 from bench.results import Result, markdown
 
@@ -64,17 +64,16 @@ _VARIANT = r"saturated: requests/s|500.*: (requests/s|write p\d+,|CPU per)|100.*
 _CROWD = r"all served|turns/s|leases (lost|neither)|offered,|served /"
 ROWS = {
     "production": (
-        r"saturated: (requests/s|longest)|CPU per|members take|memory|write p\d+,|failover"
+        r"saturated: (requests/s|longest|cores)|CPU per|memory|write p\d+,|failover"
         r"|requests/s: (read p50|write p50 at)"
     ),
     "restart": f"{_CROWD}|CPU of the members|memory|elections|peer",
-    "etcdctl": "time",
+    "etcdctl": "^(get|put|del).*time",
     "loopback": _VARIANT,
     "slow-fsync": _VARIANT,
     "slow-network": _VARIANT,
     "crowd": f"^(?!overload).*({_CROWD}|renewals/s)",
     "overload": "capacity,|served /|applied after|leases (lost|neither)",
-    "large-crowd": f"{_CROWD}|CPU of the (members|load)|elections|peer",
     "relist": "time|memory|renewal",
     "single": r"put1: p50|^(?!put1:).*/s$|memory",
     "rsa": "throughput",
@@ -155,21 +154,6 @@ def regressions(result: Result) -> list[str]:
     return found
 
 
-def previous_release() -> str:
-    """Return the headline rows, and every other figure whose ratio excludes 1."""
-    title = read("production").title
-    rows = [["", title(PREVIOUS), title(ARCHIVE), "median of the rounds' ratios (95% CI)"]]
-    for name in README_RUNS:
-        result = read(name)
-        for figure in result.figures:
-            ratio = result.ratio(ARCHIVE, PREVIOUS, figure)
-            if (name, figure) in HEADLINE.values() or (ratio and not ratio.is_about_equal):
-                values = [result.summary(server, figure) for server in (PREVIOUS, ARCHIVE)]
-                label = figure if name in {"production", "restart"} else f"{name} {figure}"
-                rows.append([label, *values, str(ratio or "")])
-    return markdown(rows)
-
-
 def cores() -> str:
     result, counts = read("production"), (2, 3, 8)
     rows = [["Requests/s, computed", "µs per request", *(f"{count} cores" for count in counts)]]
@@ -204,16 +188,14 @@ def cpu_of(result: Result) -> str:
 
 def of_run(name: str, page: Path) -> str:
     result = read(name)
-    servers = [one for one in result.releases if one != PREVIOUS or name not in README_RUNS]
-    table = sizes() if name == "size" else result.table(shown_figures(name), servers)
+    table = sizes() if name == "size" else result.table(shown_figures(name))
     rounds = f"Medians of {len(result.rounds)} rounds" if result.rounds[1:] else "One round"
     link = os.path.relpath(RESULTS / f"{name}.json", page.parent)
-    previous = " PREVIOUS=PATH/etcd" if PREVIOUS in RUNS[name] else ""
     source = f"[{rounds}]({link}), on {cpu_of(result)}."
-    return f"{in_words(table)}\n\n{source} To renew: `make figures RUNS={name}{previous}`"
+    return f"{in_words(table)}\n\n{source} To renew: `make figures RUNS={name}`"
 
 
-DERIVED = {"readme": readme, "previous": previous_release, "cores": cores}
+DERIVED = {"readme": readme, "cores": cores}
 """The tables that are computed from the README's runs."""
 
 

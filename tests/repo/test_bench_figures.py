@@ -2,15 +2,29 @@
 
 import html
 import math
+from itertools import chain
 from random import Random
 
 import pytest
+from bench.figures import __main__ as figures
 from bench.figures import tables
-from bench.figures.runs import README_RUNS, RESULTS, RUNS, read
+from bench.figures.runs import ARCHIVE, PREVIOUS, README_RUNS, RESULTS, RUNS, STOCK, read
 from bench.ratios import ROUNDS_MIN, median_ratio
 from bench.results import Result
 
 REGENERATE = "run `python -m bench.figures`"
+BENCHMARK = """
+import argparse, json, pathlib
+
+parser = argparse.ArgumentParser()
+parser.add_argument("--json", type=pathlib.Path)
+parser.add_argument("--rounds")
+parser.add_argument("servers", nargs="*")
+chosen = parser.parse_args()
+names = [server.partition("=")[0] for server in chosen.servers]
+rounds = [{name: {"time, s": 9.0 - place} for place, name in enumerate(names)}]
+chosen.json.write_text(json.dumps({"releases": dict(zip(names, names)), "rounds": rounds}))
+"""
 
 
 def result_of(figure="time, s", **values):
@@ -101,11 +115,31 @@ def test_higher_share_of_the_capacity_is_no_regression():
     assert tables.regressions(result_of(figure, archive=low, previous=high))
 
 
-def test_regression_is_published_even_if_the_table_of_its_run_omits_the_figure(monkeypatch):
-    result = result_of("read p99, ms", archive=[2.0] * 6, previous=[1.0] * 6)
-    monkeypatch.setattr(tables, "read", lambda name: result)
-    assert not tables.shown_figures("production")
-    assert "\n| read p99, ms | 1" in tables.previous_release()
+def test_only_stock_and_one_release_are_published():
+    for name in RUNS:
+        result = read(name)
+        assert {*result.releases} & {STOCK, "stock"}, name
+        assert PREVIOUS not in {*result.releases, *chain(*result.rounds)}, name
+
+
+@pytest.mark.parametrize("has_previous", [False, True])
+def test_run_reports_a_regression_without_publishing_the_previous_release(
+    has_previous, tmp_path, monkeypatch, capsys
+):
+    """The benchmark is a stand-in, in which each server is faster than the one before it."""
+    (tmp_path / "bench").mkdir()
+    (tmp_path / "bench" / "__init__.py").touch()
+    (tmp_path / "bench" / "idle.py").write_text(BENCHMARK)
+    monkeypatch.setattr(figures, "ROOT", tmp_path)
+    monkeypatch.setattr(figures, "RESULTS", tmp_path)
+    monkeypatch.setattr(figures, "UNPUBLISHED", tmp_path / "build")
+    monkeypatch.setattr(figures, "busy_cores", lambda: 0)
+    programs = {ARCHIVE: "new"} | ({PREVIOUS: "old"} if has_previous else {})
+    assert figures.measure_all(["idle"], programs) == []
+    assert ("worse than the previous release: time, s" in capsys.readouterr().out) == has_previous
+    published = Result.read(tmp_path / "idle.json")
+    assert [*published.releases] == [STOCK, ARCHIVE]
+    assert published.rounds == [{STOCK: {"time, s": 9.0}, ARCHIVE: {"time, s": 8.0}}]
 
 
 def test_readme_shows_the_range_of_rounds_that_include_a_timeout():
