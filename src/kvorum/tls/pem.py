@@ -123,7 +123,10 @@ def read_key(path: Path, *, any_label: bool = False) -> SigningKey:
     try:
         key = load_pem_private_key(pem, None, unsafe_skip_rsa_key_validation=is_validated)
     except (ValueError, UnsupportedAlgorithm):
-        raise ConfigError(f"{path}: no PEM private key found") from None
+        raise ConfigError(
+            f"{path}: the private key is damaged, or of an unsupported kind, such as RSA with more"
+            " than two primes"
+        ) from None
     if not isinstance(key, SigningKey):
         raise ConfigError(f"{path}: this type of key cannot sign")
     if not is_validated:

@@ -23,6 +23,8 @@ from kvorum.auth.options import METHODS, parse_auth_token
 from kvorum.errors import ConfigError, StatusError
 from kvorum.logs.logger import NO_LOG
 from kvorum.proto.versions import Version
+from kvorum.tls.blocks import Block
+from kvorum.tls.der import INTEGER, SEQUENCE, Element
 from tests.seeds import seeds
 from tests.unit.auth.key_files import key_of, write_keys
 
@@ -139,6 +141,22 @@ def test_jwt_invalid_keys_and_options_are_reported(reason: str, directory: Path)
     with pytest.raises(ConfigError, match=reason) as reported:
         load(REFUSED[reason](directory), Clock())
     assert str(reported.value).startswith("--auth-token: ")
+
+
+def test_rsa_key_with_three_primes_is_rejected_with_that_reason(tmp_path: Path) -> None:
+    def integers(*numbers: int) -> bytes:
+        values = (number.to_bytes(number.bit_length() // 8 + 1) for number in numbers)
+        return b"".join(Element(INTEGER, value).encode() for value in values)
+
+    p, q, r, e = 2**521 - 1, 2**607 - 1, 2**1279 - 1, 65537  # Mersenne primes
+    d = pow(e, -1, (p - 1) * (q - 1) * (r - 1))
+    # Source: RFC 8017, A.1.2
+    fields = integers(1, p * q * r, e, d, p, q, d % (p - 1), d % (q - 1), pow(q, -1, p))
+    third = Element(SEQUENCE, integers(r, d % (r - 1), pow(p * q, -1, r))).encode()
+    key = Element(SEQUENCE, fields + Element(SEQUENCE, third).encode()).encode()
+    (tmp_path / "key").write_bytes(Block("RSA PRIVATE KEY", key).encode())
+    with pytest.raises(ConfigError, match="RSA with more than two primes"):
+        load(f"sign-method=RS256,priv-key={tmp_path}/key", Clock())
 
 
 @pytest.mark.parametrize(
