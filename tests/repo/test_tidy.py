@@ -33,6 +33,7 @@ NETWORK_CALLS = {
     *("create_connection", "open_connection", "sock_connect"),
     *("HTTPConnection", "HTTPSConnection", "build_opener", "urlopen"),
 }
+DIRECTORY_NAMES = {"data_path", "member_path", "snap_path", "wal_path"}
 
 tree_of = cache(source.tree_of)
 
@@ -193,6 +194,54 @@ def test_only_the_resolver_and_the_dialer_resolve_and_dial() -> None:
         "rpc/listener.py": {"getaddrinfo"},  # of an IP address
         "testing/network.py": {"open_connection"},  # to loopback
         "embed/discovery_v2.py": {"build_opener"},  # with handlers that use the dialer
+    }
+
+
+def test_only_bootstrap_reads_the_names_of_a_members_directories() -> None:
+    """Once a directory is replaced, its name leads to another's files. Use `MemberDirectories`."""
+
+    def names(path: Path) -> set[str]:
+        text = path.read_text()
+        if not any(name in text for name in DIRECTORY_NAMES):
+            return set()
+        nodes = ast.walk(tree_of(path))
+        return {node.attr for node in nodes if isinstance(node, ast.Attribute)} & DIRECTORY_NAMES
+
+    found = violations(names)
+    del found["server/bootstrap.py"], found["server/options.py"]  # which defines them
+    assert found == {
+        # before the member opens its files
+        "embed/bootstrap.py": {"wal_path"},
+        "embed/member.py": {"data_path"},
+        "embed/tls.py": {"data_path"},  # TLS files go by name
+        # for messages
+        "cli/etcd/prepare.py": {"data_path"},
+        "embed/offline_member.py": {"wal_path"},
+        "embed/startup_log.py": {"data_path", "member_path", "wal_path"},
+    }
+
+
+def test_no_pinned_path_is_turned_into_its_name() -> None:
+    """`Path(pinned)` is the mere name, which mypy cannot tell from the pinned path."""
+
+    def conversions(path: Path) -> list[str]:
+        is_in_member = name_of(path).startswith(("server/", "storage/", "wal/"))
+        if not (is_in_member and "Path(" in path.read_text()):
+            return []
+        return sorted(
+            ast.unparse(node)
+            for node in ast.walk(tree_of(path))
+            if isinstance(node, ast.Call) and ast.unparse(node.func) in {"Path", "pathlib.Path"}
+        )
+
+    assert violations(conversions) == {
+        "server/options.py": ["Path(self.data_dir or f'{self.name}.etcd')", "Path(self.wal_dir)"],
+        "storage/lmdb_open.py": ["Path('/proc/self/statm')"],
+        # These get text that already leads through the directory's descriptor.
+        "server/api/raft.py": ["Path(path)", "Path(path)"],
+        "server/workers/conversion.py": ["Path(received)", "Path(target)"],
+        "server/workers/hash.py": ["Path(path)"],
+        "server/workers/snapshot.py": ["Path(path)"],
     }
 
 
