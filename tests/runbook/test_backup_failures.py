@@ -19,6 +19,7 @@ from kvorum.client import Client
 from kvorum.datadir.restore import RestoreOptions, restore
 from kvorum.logs.logger import NO_LOG
 from kvorum.ops.backup.catalog.fetch import revisions_of
+from kvorum.ops.backup.catalog.layout import Backup
 from kvorum.ops.backup.catalog.timeline import Timestamp
 from kvorum.ops.backup.full import backup as full
 from kvorum.ops.backup.full.backup import VerificationError, take_backup
@@ -198,23 +199,40 @@ async def test_backup_overtaken_by_compaction_is_retried_or_dropped(
             assert taken.backup.hash_kv == (await client.maintenance.hash_kv()).hash
 
 
-async def test_verify_restore_needs_startable_copy_with_same_keys(tmp_path: Path) -> None:
-    right, wrong, data_dir = (tmp_path / name for name in ("right", "wrong", "data"))
-    backups = {}
-    for snapshot in (right, wrong):
-        with start_server() as server:
-            async with Client([server.target]) as client:
-                await client.kv.put(b"key", snapshot.name.encode())
-                await full.receive_snapshot(client, snapshot)
-                hash_kv = (await client.maintenance.hash_kv()).hash
-        backups[snapshot] = replace(BACKUP, revision=2, compact_revision=-1, hash_kv=hash_kv)
-    restore(RestoreOptions(snapshot=wrong, data_dir=data_dir), NO_LOG)
+async def save_snapshot(path: Path, value: bytes) -> Backup:
+    """Save the snapshot of a member with one key, and return the record of such a backup."""
+    with start_server() as server:
+        async with Client([server.target]) as client:
+            await client.kv.put(b"key", value)
+            await full.receive_snapshot(client, path)
+            hash_kv = (await client.maintenance.hash_kv()).hash
+    return replace(BACKUP, revision=2, compact_revision=-1, hash_kv=hash_kv)
+
+
+async def test_verify_restore_rejects_a_copy_with_other_keys(tmp_path: Path) -> None:
+    snapshot, other, data_dir = (tmp_path / name for name in ("snapshot", "other", "data"))
+    backup = await save_snapshot(snapshot, b"right")
+    await save_snapshot(other, b"wrong")
+    restore(RestoreOptions(snapshot=other, data_dir=data_dir), NO_LOG)
     with pytest.raises(VerificationError, match="has different keys at revision 2"):
-        await full.verify_restore(right, data_dir, backups[right])
-    await full.verify_restore(wrong, data_dir, replace(backups[wrong], hash_kv=0))  # by a rescan
+        await full.verify_restore(snapshot, data_dir, backup)
+
+
+async def test_verify_restore_asks_the_snapshot_if_the_members_hash_differs(tmp_path: Path) -> None:
+    snapshot, data_dir = tmp_path / "snapshot", tmp_path / "data"
+    backup = await save_snapshot(snapshot, b"value")
+    restore(RestoreOptions(snapshot=snapshot, data_dir=data_dir), NO_LOG)
+    has_members_hash = await full.verify_restore(snapshot, data_dir, replace(backup, hash_kv=0))
+    assert not has_members_hash
+
+
+async def test_verify_restore_rejects_a_copy_that_does_not_start(tmp_path: Path) -> None:
+    snapshot, data_dir = tmp_path / "snapshot", tmp_path / "data"
+    backup = await save_snapshot(snapshot, b"value")
+    restore(RestoreOptions(snapshot=snapshot, data_dir=data_dir), NO_LOG)
     (data_dir / "member" / "snap" / "db").unlink()
     with pytest.raises(OperationError, match=r"does not start on the data.*snap/db"):
-        await full.verify_restore(wrong, data_dir, backups[wrong])
+        await full.verify_restore(snapshot, data_dir, backup)
 
 
 async def test_backup_hash_check_detects_different_data(tmp_path: Path) -> None:

@@ -166,7 +166,9 @@ def merge_in_steps(into: Any, data: bytes, step_bytes: int = STEP_BYTES) -> Iter
             merge(data[start:after_tag] + b"\x80" * (content - after_tag - 1) + b"\0")
             outer.append((into, end, varint(tag)))
             into = getattr(into, field.name)[-1] if field.is_repeated else getattr(into, field.name)
-            start, offset, end = content, content, offset
+            # Descend: the field that was just skipped is now the message to walk through.
+            end = offset
+            start = offset = content
             yield
     merge(data[start:end])
 

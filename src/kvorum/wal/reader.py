@@ -222,6 +222,10 @@ class _OutlineCollector:
         return is_taken
 
     def _replace_before_last(self, count: int) -> None:
+        """Replace the normal ones among the `count` entries before the last, to free their data.
+
+        A placeholder has no index, so the last entry stays as it is until another follows it.
+        """
         entries = self.collector.contents.entries
         last = len(entries) - 1
         for place in range(max(last - count, 0), last):

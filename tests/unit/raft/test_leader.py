@@ -203,8 +203,9 @@ def test_answered_heartbeat_probes_full_window() -> None:
     node.propose_batch([b"data"])
     node.propose_batch([b"data"])
     node.work()
-    sent = apps(node.answer(Message(HEARTBEAT_RESP, 1, 2, 1)), 2)
-    assert [(m.index, len(m.entries)) for m in sent] == [(2, 0)]
+    heartbeat_response = Message(HEARTBEAT_RESP, to=1, from_=2, term=1)
+    sent = apps(node.answer(heartbeat_response), 2)
+    assert [(m.index, len(m.entries)) for m in sent] == [(2, 0)], "one append without entries"
 
 
 def test_late_rejection_has_no_effect(node: Node) -> None:

@@ -111,11 +111,12 @@ class MemberRestart:
             # If the member already runs the target, do not apply the swap again. Do not use its
             # `check` either: that watches the process which the earlier run started, and the member
             # may have been restarted since.
-            if not (is_over := is_up and await self._runs(entry.new)):
+            runs_target = is_up and await self._runs(entry.new)
+            if not runs_target:
                 self.swap.apply()
                 self.rolling.journal.save()
             try:
-                await self._wait_for(entry.new, None if is_over else self.swap.check)
+                await self._wait_for(entry.new, None if runs_target else self.swap.check)
             except OperationError as error:
                 failure = str(error)
             else:

@@ -254,8 +254,9 @@ class _Comparer:
             expected, found = values[usual.id], values[odd.id]
             if kind == AUTH_REVISION:
                 return f"{odd.label} has the {kind} {found}, and {usual.label} {expected}"
-            sides = ([] if one is None else [(name.encode(), one)] for one in (expected, found))
-            return first_difference(kind, next(sides), next(sides), (usual.label, odd.label)).reason
+            usual_items = [] if expected is None else [(name.encode(), expected)]
+            odd_items = [] if found is None else [(name.encode(), found)]
+            return first_difference(kind, usual_items, odd_items, (usual.label, odd.label)).reason
 
         return await self._judge(values, describe)
 

@@ -97,7 +97,11 @@ class OwnDatabase:
         """
         if deletes := self._store.counters.rows_compacted - self._defragmented_deletes:
             return self._has_room(empty_bytes=deletes * PAGESIZE)
-        return self._has_room() and not self._had_room
+        # Nothing was deleted. If there was room after the last success already, and the alarm is
+        # active all the same, another copy would end like that one.
+        if self._had_room:
+            return False
+        return self._has_room()
 
     def _has_room(self, empty_bytes: int = 0) -> bool:
         """Return whether a file of the pages in use, less `empty_bytes`, would end the alarm."""

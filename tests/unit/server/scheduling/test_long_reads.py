@@ -32,6 +32,7 @@ from kvorum.proto.rpc_pb2 import (
     TxnRequest,
 )
 from kvorum.server.scheduling import long_reads, time_budget
+from kvorum.server.scheduling.inline_reads import SHORT_RANGE_KEYS_MAX
 from kvorum.server.scheduling.long_reads import LongRead, LongReads
 from kvorum.server.scheduling.long_response import LongResponse, abandon
 from kvorum.server.server import EtcdServer
@@ -111,9 +112,9 @@ async def test_transaction_with_a_list_joins_long_work(server: EtcdServer, part:
         return server.api.txn(request, request.SerializeToString())
 
     await async_wait_until(lambda: not time_budget.has_long_work())
-    inline = read_txn(65)
+    inline = read_txn(SHORT_RANGE_KEYS_MAX + 1)
     time_budget.call_in_turn(lambda: None)
-    short, deferred = read_txn(64), read_txn(65)
+    short, deferred = read_txn(SHORT_RANGE_KEYS_MAX), read_txn(SHORT_RANGE_KEYS_MAX + 1)
     assert (type(inline), type(short), type(deferred)) == (bytes, bytes, LongRead)
     assert bytes(await done(deferred.start("client"))) == inline
 

@@ -187,10 +187,11 @@ async def test_install_releases_commit_waiters(server: EtcdServer, form: Format)
 
 
 async def test_uncommitted_snapshot_is_ignored_later(tmp_path: Path) -> None:
-    """Killed between the log's record of a snapshot and the state that says it is committed.
+    """A member is killed after it has saved a snapshot, but before its WAL calls that committed.
 
-    The member gets entries instead of the snapshot after that, and is killed when they have passed
-    the snapshot's index in the log and not yet in the database.
+    After the restart, it catches up by Raft entries instead. It is killed again when its WAL has
+    passed the snapshot's index, but its database has not. The next start must replay those
+    entries, although the old snapshot now looks committed.
     """
     async with running(tmp_path / "data", **OLD) as server:
         await put_many(server, 20)
