@@ -12,6 +12,8 @@ from collections.abc import Iterable
 from hashlib import sha1
 from typing import Final
 
+from kvorum.golang.quote import to_bytes
+
 COUNTER_BITS: Final = 48
 _MASK_48: Final = (1 << COUNTER_BITS) - 1
 
@@ -27,7 +29,7 @@ def bootstrap_member_id(peer_urls: Iterable[str], token: str) -> int:
         peer_urls: as the user wrote them (hosts unresolved), in any order.
         token: `--initial-cluster-token`.
     """
-    return _first_8_bytes(("".join(sorted(peer_urls)) + token).encode())
+    return _first_8_bytes(to_bytes("".join(sorted(peer_urls)) + token))
 
 
 def added_member_id(peer_urls: Iterable[str], unix_s: int) -> int:

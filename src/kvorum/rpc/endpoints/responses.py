@@ -27,7 +27,8 @@ def not_allowed(method: str) -> HttpResponse:
 
 
 def as_json(value: Any) -> bytes:
-    return json.dumps(value, separators=(",", ":"), ensure_ascii=False).encode()
+    text = json.dumps(value, separators=(",", ":"), ensure_ascii=False)
+    return text.encode(errors="backslashreplace")  # an argument's invalid byte as a JSON escape
 
 
 BAD_REQUEST: Final = HttpResponse(400, b"400 Bad Request")

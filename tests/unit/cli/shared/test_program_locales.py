@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import hashlib
+import json
 import os
 import subprocess
 import sys
@@ -94,6 +96,18 @@ def test_member_and_its_workers_use_the_given_name_and_paths(env, tmp_path):
     assert os.path.exists(data_dir + b"/member/snap/db")
     assert os.path.exists(snapshot)
     assert run(script("etcdutl"), "snapshot", "status", snapshot, env=env).returncode == 0
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("version", ["3.4", "3.6"])  # each publishes with another request
+def test_member_serves_with_a_name_and_a_token_that_are_not_utf8(version):
+    word = os.fsdecode(b"Z\xfcrich")
+    flags = [f"--initial-cluster-token={word}", f"--emulated-version={version}"]
+    with start_server(name=word, extra_flags=flags) as member:
+        (listed,) = json.loads(member.request("/v3/cluster/member/list", "{}").text)["members"]
+        digest = hashlib.sha1(os.fsencode(member.peer_url + word), usedforsecurity=False).digest()
+        assert (int(listed["ID"]), listed["name"]) == (int.from_bytes(digest[:8]), "Z\ufffdrich")
+        assert flags[0] in json.loads(member.request("/debug/vars").text)["cmdline"]
 
 
 def test_bound_child_gets_its_arguments_and_only_the_given_variables(env, tmp_path):
