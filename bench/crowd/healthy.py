@@ -107,7 +107,7 @@ def cells(names: list[str]) -> dict[str, Row]:
             partial(measure_cell, background, disturbance),
             ABOUT,
             round_trip_ms=FAST_MS if disturbance == "link" else 0,
-            fsync_ms=FAST_MS if disturbance == "fsync" else 0,
+            fsync_ms=FAST_MS,
         )
         for background, disturbance in product(*axes)
     }
