@@ -216,6 +216,8 @@ def test_skipped_cluster_check_still_checks_the_endpoints() -> None:
         cluster.kill(2)
         cluster.wait_leader()
         assert answer_of("defrag", at, skip)["members"][0]["outcome"] == "done"
+        members = answer_of("defrag", at, skip, "--cluster", code=FAILED)["members"]
+        assert sorted(member["outcome"] for member in members) == ["done", "done", "failed"]
         with grpc.insecure_channel(cluster.targets[0]) as channel:
             member_id = cluster.status(0).header.member_id
             request = AlarmRequest(action=AlarmRequest.ACTIVATE, memberID=member_id, alarm=CORRUPT)
