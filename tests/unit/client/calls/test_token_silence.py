@@ -151,7 +151,7 @@ async def test_call_with_a_suspect_token_does_not_wait_for_the_login(member, cli
     async with asyncio.timeout(20):
         await use(client)
     await async_wait_until(lambda: login.called)
-    assert ends or not client.transport.cached_token, "the login has ended"
+    assert ends or "kvorum-login" in {task.get_name() for task in asyncio.all_tasks()}
 
 
 async def test_close_ends_a_login_beside_the_calls(member, client):
@@ -170,6 +170,14 @@ async def test_login_that_ends_with_its_event_loop_is_repeated(member, client):
     member.good.clear()
     async with asyncio.timeout(20):
         await read_without_deadline(client)
+
+
+async def test_accepted_token_is_not_replaced_by_each_short_event_loop(member, client):
+    member.unary[AUTHENTICATE.path] = hang
+    await time_out(client)
+    await asyncio.to_thread(asyncio.run, client.kv.get(b"k"))
+    await client.kv.get(b"k")
+    assert "kvorum-login" not in {task.get_name() for task in asyncio.all_tasks()}
 
 
 async def test_silence_with_a_jwt_causes_no_login(member):
