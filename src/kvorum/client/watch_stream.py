@@ -232,12 +232,13 @@ class WatchStream:
     # One connection
 
     async def _serve(self, stream: _Stream) -> None:
-        """Read and write `stream` until no watch needs it, or it is time to look for a leader."""
+        """Read and write `stream` until no watch needs it, or it needs a leader or a new token."""
         tasks = [
             asyncio.create_task(self._read(stream), name="kvorum-watch-reader"),
             asyncio.create_task(self._write(stream), name="kvorum-watch-writer"),
             asyncio.create_task(self._tick(stream), name="kvorum-watch-progress"),
             asyncio.create_task(self._leave_if_hung(stream), name="kvorum-watch-probe"),
+            asyncio.create_task(stream.wait_until_outdated(), name="kvorum-watch-token"),
         ]
         try:
             await asyncio.wait(tasks, return_when=asyncio.FIRST_COMPLETED)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 from typing import TYPE_CHECKING, Generic
 
 from google.protobuf.message import DecodeError
@@ -79,6 +80,12 @@ class Stream(Generic[RequestT, ResponseT]):
             self._is_new = False
             self._tokens.on_error(self.token, error)
             raise
+
+    async def wait_until_outdated(self) -> None:
+        """Return only if its token has been replaced before the first response."""
+        await self._tokens.wait_for_replacement()
+        if not self._is_new or self.token == self._tokens.cached:
+            await asyncio.Event().wait()
 
     def on_overdue(self) -> None:
         """Take note that the caller has given up waiting for a response."""

@@ -154,6 +154,24 @@ async def test_call_with_a_suspect_token_does_not_wait_for_the_login(member, cli
     assert ends or "kvorum-login" in {task.get_name() for task in asyncio.all_tasks()}
 
 
+async def test_watch_does_not_wait_out_a_token_that_has_been_replaced(member):
+    async with (
+        serving(member),
+        Proxy(member.endpoint) as proxy,
+        Client(
+            proxy.endpoint, user="u", password="pw", options=ClientOptions(read_attempt_s=3600)
+        ) as client,
+    ):
+        await client.kv.get(b"k")
+        proxy.cut()
+        await client.maintenance.status()
+        member.good.clear()
+        await time_out(client)
+        async with asyncio.timeout(20):
+            await watch(client)
+    assert member.tokens_count == 2
+
+
 async def test_close_ends_a_login_beside_the_calls(member, client):
     member.unary[AUTHENTICATE.path] = hang
     await time_out(client)
