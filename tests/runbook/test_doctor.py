@@ -176,7 +176,8 @@ def test_doctor_reports_stale_peer_url_until_its_remedy_is_run(kinds: Sequence[s
         (finding,) = objections(FAILED if len(kinds) > 1 else 0)
         assert finding["severity"] == ("problem" if len(kinds) > 1 else "warning")
         assert all(word in finding["text"] for word in (moved.name, old_url, moved.peer_url))
-        output_of(at, *finding["remediation"].split("`")[1].split()[1:])
+        command = finding["remediation"].split("`")[1].replace("=URL", f"={moved.peer_url}")
+        output_of(at, *command.split()[1:])
         assert not objections(0)
 
 

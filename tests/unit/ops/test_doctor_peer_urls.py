@@ -49,3 +49,17 @@ def test_peer_url_with_a_mistyped_port_is_a_finding(scheme, port):
     certificates = {url: peer_certificate_until(url, None)} if scheme == "https" else {}
     settings = PeerSettings((NEW,), (NEW,), is_local=True)
     assert judge(member, settings, {}, certificates, 1).severity is WARNING
+
+
+@pytest.mark.parametrize(("advertised", "offered"), [(OLD, "URL"), (NEW, NEW)])
+def test_remedy_offers_an_advertised_url_but_no_listen_url(advertised, offered, monkeypatch):
+    monkeypatch.setattr(peer_urls, "fetch", lambda *_: b"")
+    member = MemberView(1, "m1", (OLD,), (DIRECT,), False, DIRECT)
+    finding = judge(member, PeerSettings((NEW,), (advertised,)), {"m2": False}, {}, 2)
+    assert f"--peer-urls={offered}`" in finding.remediation
+
+
+def test_gauge_of_zero_is_only_a_warning_if_the_member_responds_at_the_url(monkeypatch):
+    monkeypatch.setattr(peer_urls, "fetch", lambda *_: b'[{"id":1,"name":"m1"}]')
+    member = MemberView(1, "m1", (NEW,), (DIRECT,), False, DIRECT)
+    assert judge(member, PeerSettings(), {"m2": False}, {}, 2).severity is WARNING

@@ -83,7 +83,16 @@ def judge(
     label, urls = member.label, ",".join(member.peer_urls)
     if _is_cut_off(links):
         text = f"{', '.join(links)} cannot connect to {label} at its peer URL {urls}"
-        return _stale(Severity.PROBLEM, member, settings, text)
+        if not any(_responds(member, settings, url, certificates) for url in member.peer_urls):
+            return _stale(Severity.PROBLEM, member, settings, text)
+        # Stock leaves its gauge at 0 if a request to a restarting peer fails after the streams are
+        # up (etcd issue 14523).
+        text += ", by the metric etcd_network_active_peers; but that URL responds from here"
+        fix = (
+            "Check its peer certificate, and the firewall between the members. Stock etcd may also"
+            " report this in error, until it is restarted."
+        )
+        return Finding(Severity.WARNING, Check.PEER_URL, label, "unreachable", text, fix)
     # Open connections outlast an update to a wrong URL, but it takes every sign to overrule them.
     is_suspect = sum(_signs(member, settings)) >= (2 if members_count == 1 else 3)
     if (links and not is_suspect) or any(
@@ -100,12 +109,13 @@ def judge(
 
 
 def _stale(severity: Severity, member: MemberView, settings: PeerSettings, text: str) -> Finding:
-    new_urls = "URL"
-    for configured in (settings.advertised, settings.listened):
-        if others := [u for u in configured if u not in member.peer_urls and not _is_wildcard(u)]:
-            new_urls = ",".join(others)
-            text += f"; it was started with {new_urls}"
-            break
+    def others(configured: tuple[str, ...]) -> str:
+        return ",".join(u for u in configured if u not in member.peer_urls and not _is_wildcard(u))
+
+    if started_with := others(settings.advertised) or others(settings.listened):
+        text += f"; it was started with {started_with}"
+    # Never offer a listen URL: behind NAT, or with port 0, the others cannot dial it.
+    new_urls = others(settings.advertised) or "URL"
     fix = (
         f"If its address has changed: `etcdctl member update {member.id:x} --peer-urls={new_urls}`."
         " Otherwise check its --listen-peer-urls, its peer certificate and the firewall."
