@@ -47,7 +47,11 @@ def test_restore_after_an_empty_start_needs_a_flag_until_the_successor_is_backed
         shutil.rmtree(server.data_dir)
         server.restart()
         put(server, keys[0])  # the same first write, and so a shared witness
-        answer_of(*back_up)
+        warning = f"warning: a restore from {tmp_path} would refuse to choose between the lineages"
+        done = kvorum(*back_up)
+        assert (done.returncode, f"{warning} {lineage}, " in done.stderr) == (0, True)
+        with backup_service(str(tmp_path), back_up[-1], log=(log := tmp_path / "log")):
+            wait_until(lambda: warning in log.read_text(), "the service's warning")
         assert list(choices(tmp_path).values()) == [keys, keys[:1]]
 
         server.kill9()
@@ -57,7 +61,8 @@ def test_restore_after_an_empty_start_needs_a_flag_until_the_successor_is_backed
             *("--name=m1", *SAME_ID, "--to-revision=4", "--bump-revision=9", "--mark-compacted"),
         )
         server.restart()
-        answer_of(*back_up)
+        done = kvorum(*back_up)
+        assert (done.returncode, "warning" in done.stderr) == (0, False)
     done = kvorum("restore", store, f"--save-snapshot={tmp_path / 'restored.db'}")
     assert (done.returncode, "revision 13 has 3 keys" in done.stderr.splitlines()) == (0, True)
 

@@ -120,11 +120,11 @@ def group_lineages(backups: Iterable[Backup]) -> list[Lineage]:
 def _is_ahead(lineage: Lineage, lineages: Sequence[Lineage]) -> bool:
     """Return whether a lineage is more recent than the last one, which was written after it."""
     last = lineages[-1]
-    own = [other for other in lineages if other.last.cluster_id == lineage.last.cluster_id]
-    if last not in own or not last.with_quorum:
+    if last.last.cluster_id != lineage.last.cluster_id or not last.with_quorum:
         return False
     superseded = last.with_quorum[-1].supersedes.get(lineage.id)
     if not lineage.with_quorum:  # its member may hold any of the cluster's earlier histories
+        own = (other for other in lineages if other.last.cluster_id == lineage.last.cluster_id)
         others = (other.newest_known for other in own if other is not lineage)
         return superseded is None and lineage.newest > max(others)
     # A single backup that could not verify continuity must not hide a service's ongoing lineage.

@@ -10,6 +10,7 @@ from kvorum.ops.backup.catalog.layout import Owner
 from kvorum.ops.backup.catalog.recent import read_recent
 from kvorum.ops.backup.catalog.timeline import utc_now
 from kvorum.ops.backup.full.backup import BackupJob, StoredBackup
+from kvorum.ops.backup.full.endpoints import NoMajorityError, fetch_own_cluster
 from kvorum.ops.backup.full.retention import Retention, is_abandoned, remove_expired
 from kvorum.ops.backup.full.sources import corrupt_members
 from kvorum.ops.backup.full.sync_stores import StoreSync
@@ -17,7 +18,6 @@ from kvorum.ops.backup.stores.errors import StoreError
 from kvorum.ops.backup.stores.fanout import is_busy, to_daemon_thread
 from kvorum.ops.backup.stores.lock import StoreLock
 from kvorum.ops.backup.stores.store import Store
-from kvorum.ops.cluster_status import fetch_cluster_status
 from kvorum.ops.errors import RefusedError
 
 
@@ -45,7 +45,7 @@ class StoreMaintenance:
             Whether anything was removed.
 
         Raises:
-            WireError, StoreError, CorruptionError: not everything was removed.
+            WireError, NoMajorityError, StoreError, CorruptionError: not everything was removed.
         """
         if self._is_left_to_service:
             return False
@@ -53,6 +53,8 @@ class StoreMaintenance:
             if self._job.retention != Retention():
                 await self.locks[store].renew(taken.backup.cluster_id)
             return await self._remove(store, taken, {taken.backup.directory, *in_use})
+        except NoMajorityError:
+            raise
         except RefusedError as error:
             self._report(f"retention skipped: {error.reason}, and applies its own retention")
             # If a service holds the primary store, leave the secondary one to it as well. The lock
@@ -81,7 +83,7 @@ class StoreMaintenance:
         has_aborted = await to_daemon_thread(
             self._abort_uploads, store, catalog.files, store not in taken.stores
         )
-        if corrupt_members(await fetch_cluster_status(self._job.client)):
+        if corrupt_members(await fetch_own_cluster(self._job.client)):
             self._report(f"retention skipped for {store.url}: the CORRUPT alarm is active")
             return has_aborted
         expired = await to_daemon_thread(

@@ -12,14 +12,16 @@ from kvorum.errors import KvorumError
 from kvorum.ops.backup.catalog.layout import FORMAT, Backup, new_directory_name
 from kvorum.ops.backup.catalog.lineage import Lineage, group_lineages
 from kvorum.ops.backup.catalog.recent import read_recent
+from kvorum.ops.backup.catalog.refusal import warn_of_refusal
 from kvorum.ops.backup.catalog.timeline import utc_now
 from kvorum.ops.backup.full.backup import BackupJob, take_backup
+from kvorum.ops.backup.full.endpoints import fetch_own_cluster
 from kvorum.ops.backup.full.maintenance import StoreMaintenance
 from kvorum.ops.backup.full.retention import Retention, expired_in_lineage
 from kvorum.ops.backup.full.sources import choose_members, corrupt_members, current_members
 from kvorum.ops.backup.stores.fanout import is_busy, to_daemon_thread, wait_until_idle
 from kvorum.ops.backup.stores.store import Store
-from kvorum.ops.cluster_status import ClusterView, fetch_cluster_status, member_client
+from kvorum.ops.cluster_status import ClusterView, member_client
 from kvorum.ops.errors import OperationError
 
 
@@ -27,7 +29,8 @@ async def back_up_once(job: BackupJob) -> Backup:
     """Take a full backup, apply retention to every store, and synchronize them.
 
     Raises:
-        OperationError: the backup is stored, but a later step failed. Also see `take_backup`.
+        OperationError: the backup is stored, but a later step failed, or an endpoint belongs to
+            another cluster. Also see `take_backup`.
     """
     maintenance, failures = StoreMaintenance(job, keeps_locks=False), []
 
@@ -48,6 +51,10 @@ async def back_up_once(job: BackupJob) -> Backup:
     await attempt(maintenance.sync(taken.owners))
     for store in () if failures else behind:
         await attempt(maintenance.prune(store, taken))
+    for store in (store for store in job.stores if store in taken.stores or not failures):
+        await to_daemon_thread(warn_of_refusal, store, job.report_progress)
+    if not taken.backup.without_quorum:  # that is the graver news, and has its own exit code
+        failures += taken.foreign_endpoints
     if failures:
         having = " and ".join(sorted(store.url for store in taken.stores))
         raise OperationError(f"{taken.backup.directory} is in {having}, but {'; '.join(failures)}")
@@ -56,7 +63,9 @@ async def back_up_once(job: BackupJob) -> Backup:
 
 async def preview_backup(job: BackupJob) -> tuple[str, int, dict[str, list[str]]]:
     """Return the next backup's member and revision, and what it would remove from each store."""
-    view = await fetch_cluster_status(job.client)
+    view = await fetch_own_cluster(job.client)
+    for warning in view.foreign_endpoints:
+        job.report_progress(f"warning: {warning}")
     chosen = choose_members(view)[0]
     async with (
         member_client(job.client, chosen) as source,
@@ -68,6 +77,7 @@ async def preview_backup(job: BackupJob) -> tuple[str, int, dict[str, list[str]]
     expired: dict[str, list[str]] = {}
     for store in job.stores:
         expired[store.url] = await to_daemon_thread(_would_remove, store, view, job.retention)
+        await to_daemon_thread(warn_of_refusal, store, job.report_progress)
         job.report_progress(f"not checked: locking, writing, reading and deleting in {store.url}")
     return chosen.label, view.revision, expired
 

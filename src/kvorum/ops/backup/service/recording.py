@@ -50,14 +50,16 @@ class Recording:
     def __init__(
         self, job: BackupJob, incremental: IncrementalOptions, metrics: ServiceMetrics
     ) -> None:
-        self._job, self._client = job, job.client
+        self._job, self._watched = job, job.client.at(*job.client.endpoints)
         self._incremental, self._metrics = incremental, metrics
         self._check_s = min(AUDIT_S, max(incremental.verify_interval_s, incremental.interval_s))
         self._directory = Path(mkdtemp(dir=job.work_dir))
         self._mirror = ChainMirror(self._directory / "mirror")
-        self._leases = LeaseTtls(job.client, metrics)
+        self._leases = LeaseTtls(self._watched, metrics)
         self._spool = Spool(self._directory, job.packer, self._leases, incremental, metrics)
-        self._capture = Capture(job.client, self._spool, incremental.interval_s, metrics)
+        self._capture = Capture(
+            job.client, self._watched, self._spool, incremental.interval_s, metrics
+        )
         self.chains: list[Chain] = []
         self.broken: BrokenChainError | None = None
         self.has_auth_changed = False
@@ -75,7 +77,8 @@ class Recording:
         try:
             work = self._leases.run(), self._spool.run(), self._run_upload()
             checks = self._run_audits(), self._run_verifications(), self._run_auth_checks()
-            await race(self._run_capture(), *work, *checks)
+            async with self._watched:
+                await race(self._run_capture(), *work, *checks)
         finally:
             shutil.rmtree(self._directory, ignore_errors=True)
 
@@ -114,15 +117,16 @@ class Recording:
         """Return the users and roles for `attach`. Call it before the snapshot is taken."""
         if self._capture.position is not None:
             with suppress(WireError):
-                return await read_auth_state(self._client, self._capture.position.status.version)
+                version = self._capture.position.status.version
+                return await read_auth_state(self._job.client, self._watched, version)
         return None
 
     async def check_auth(self) -> None:
         """Update `has_auth_changed`. Raises WireError."""
         chain, known, requested_s = self.chains[-1], self._auth, monotonic_s()
         if known is None:  # a full backup helps only once they can be read
-            await self._client.auth.user_list()
-        if known is not None and known == await read_fingerprint(self._client, known.has_status):
+            await self._watched.auth.user_list()
+        if known is not None and known == await read_fingerprint(self._watched, known.has_status):
             self._metrics.auth_complete_s = max(self._metrics.auth_complete_s, requested_s)
             return
         await self.catch_up()  # they also change with a restore, which must end the lineage first

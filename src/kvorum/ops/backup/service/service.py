@@ -11,8 +11,10 @@ from typing import Final
 from kvorum.clock import monotonic_s
 from kvorum.errors import KvorumError
 from kvorum.ops.backup.catalog.layout import Owner
+from kvorum.ops.backup.catalog.refusal import warn_of_refusal
 from kvorum.ops.backup.catalog.timeline import utc_now
 from kvorum.ops.backup.full.backup import BackupJob, StoredBackup, take_backup
+from kvorum.ops.backup.full.endpoints import NoMajorityError, fetch_own_cluster
 from kvorum.ops.backup.full.maintenance import StoreMaintenance
 from kvorum.ops.backup.service.capture import DivergedError
 from kvorum.ops.backup.service.incremental import IncrementalOptions
@@ -23,7 +25,6 @@ from kvorum.ops.backup.stores.errors import StoreError
 from kvorum.ops.backup.stores.fanout import to_daemon_thread, wait_until_idle
 from kvorum.ops.backup.stores.lock import StoreLock
 from kvorum.ops.backup.stores.store import Store
-from kvorum.ops.cluster_status import fetch_cluster_status
 from kvorum.ops.errors import RefusedError
 from kvorum.rules.schedule import Schedule
 
@@ -88,11 +89,11 @@ class Service:
         while True:
             try:
                 if not self._cluster_id:
-                    self._cluster_id = f"{(await fetch_cluster_status(self._job.client)).id:x}"
+                    self._cluster_id = f"{(await fetch_own_cluster(self._job.client)).id:x}"
                 await lock.renew(self._cluster_id)
-            except RefusedError:
-                raise
             except (KvorumError, OSError) as error:
+                if isinstance(error, RefusedError) and not isinstance(error, NoMajorityError):
+                    raise
                 self._metrics.failed(activity, str(error))
             else:
                 self._metrics.succeeded(activity)
@@ -224,6 +225,8 @@ class Service:
                 await self._sync_stores(idle)
             for store in self._unpruned.intersection(idle):
                 await self._apply_retention(store, self._newest)
+            for store in self._newest.stores.intersection(idle) if has_new_full else ():
+                await to_daemon_thread(warn_of_refusal, store, self._metrics.report_progress)
 
     async def _apply_retention(self, store: Store, taken: StoredBackup) -> None:
         # Repeat while the previous backup receives segments, or the store lacks the new one.

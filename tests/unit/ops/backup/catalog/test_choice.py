@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import random
 import re
 import zlib
 from dataclasses import dataclass, field, replace
@@ -11,11 +12,23 @@ import pytest
 from kvorum.cli.kvorum.backup_listing import catalog_text
 from kvorum.errors import ConfigError
 from kvorum.mvcc.revision import row_key
-from kvorum.ops.backup.catalog.layout import FORMAT, Backup, Catalog, Segment
+from kvorum.ops.backup.catalog.choice import forked_from
+from kvorum.ops.backup.catalog.layout import (
+    FORMAT,
+    MANIFEST_BYTES_MAX,
+    Backup,
+    Catalog,
+    Segment,
+    read_catalog,
+)
 from kvorum.ops.backup.catalog.lineage import WITNESSES_MAX, group_lineages, superseded_by
 from kvorum.ops.backup.catalog.listing import catalog_document
+from kvorum.ops.backup.catalog.origin import RELATED_MAX, with_origin
 from kvorum.ops.recovery.point_in_time import RestoreTarget, choose_backups
 from tests.cases import for_each
+from tests.unit.ops.backup.catalog import store_life
+
+CURRENT = "current"
 
 
 @dataclass
@@ -27,6 +40,8 @@ class Cluster:
     raft_offset: int = 3
     rows: dict = field(default_factory=dict)
     clock_ms: int = 0
+    writes_in_flight: int = 0
+    """How far the lower bound of the Raft offset is off."""
 
 
 class Story:
@@ -35,9 +50,9 @@ class Story:
     A step names a lineage and a method. A new name is an empty cluster with the default ID.
     """
 
-    def __init__(self, steps, *, is_old_release=False):
+    def __init__(self, steps, release=CURRENT):
         self.clusters, self.backups, self.times = {}, [], {}
-        self.is_old_release = is_old_release
+        self.release = release
         for second, step in enumerate(steps.split(", "), 1000):
             self.name, method, *arguments = step.split()
             self.cluster = self.clusters.setdefault(self.name, Cluster())
@@ -53,6 +68,12 @@ class Story:
 
     def shrink(self, count):
         self.cluster.rows = dict(list(self.cluster.rows.items())[: int(count)])
+
+    def drop(self, count):
+        self.cluster.rows = dict(list(self.cluster.rows.items())[int(count) :])
+
+    def busy(self):
+        self.cluster.writes_in_flight = 5
 
     def new_id(self):
         self.cluster.id = self.name
@@ -82,7 +103,7 @@ class Story:
             cluster_id=cluster.id,
             lineage=self.name,
             revision=cluster.revision,
-            raft_offset=cluster.raft_offset,
+            raft_offset=cluster.raft_offset - cluster.writes_in_flight,
             time_ms=self.now_ms,
             size_bytes=600 + 50 * len(rows),
             witnesses={row_key(revision).hex(): row for revision, row in witnesses},
@@ -90,9 +111,15 @@ class Story:
         )
         own = group_lineages(one for one in self.backups if one.cluster_id == cluster.id)
         recorded = superseded_by(backup, own)
-        if self.is_old_release:  # up to 0.6.0
+        if self.release == "0.6.0":
             recorded = {name: at for name, at in recorded.items() if at > backup.revision}
-        self.backups.append(replace(backup, supersedes=recorded))
+        backup = replace(backup, supersedes=recorded)
+        if self.release == "0.1.0":
+            backup = replace(backup, format=1, witnesses={}, supersedes={})
+        if self.release == CURRENT:
+            backup = replace(backup, raft_offset_spread=cluster.writes_in_flight)
+            backup = with_origin(backup, self.backups)
+        self.backups.append(backup)
         self.times.setdefault(self.name, self.now_ms)
 
     def segment(self, count):
@@ -109,9 +136,18 @@ class Story:
         longer = replace(backup, segments=(*backup.segments, segment))
         self.backups[self.backups.index(backup)] = longer
 
-    def prune(self):
-        last = self._last()
-        self.backups = [one for one in self.backups if one.lineage != self.name or one is last]
+    def late(self, count):
+        """Store a segment that ends before the cluster's revision."""
+        cluster = self.cluster
+        self.cluster = replace(cluster, revision=cluster.revision - int(count))
+        self.segment(0)
+
+    def prune(self, keep=1):
+        expired = [one for one in self.backups if one.lineage == self.name][: -int(keep)]
+        self.backups = [one for one in self.backups if one not in expired]
+
+    def write_as(self, release):
+        self.release = release
 
     def _last(self):
         return [one for one in self.backups if one.lineage == self.name][-1]
@@ -142,6 +178,27 @@ CASES = {
     "the directory is put back": (f"{WIPED}, E segment 1, B alias A, B full", "B"),
     "the cluster outlives an empty backup": (f"{LIVE}, E full, A segment 1", "A"),
     "a new cluster of over half the size": (TWO, "B"),
+    "a restore that shares no witness": (
+        f"{LIVE}, B restore A 150, B shrink 0, B put 9, B full",
+        "AB",
+    ),
+    "a restore that shares no witness, of the same size": (
+        "A put 40, A full, A segment 900, B restore A 900, B drop 850, B full",
+        "B",
+    ),
+    "a restore that shares no witness with the last one": (
+        f"{RESTORED}, B shrink 9, B full, C restore B 205, C drop 9, C put 9, C full",
+        "ABC",
+    ),
+    "a new cluster ID with the same writes": (
+        "A put 200, A full, B put 200 A, B new_id, B full, E full",
+        "ABE",
+    ),
+    "a restore after alternating backups": (f"{TWO}, A full, B full, C restore A 210, C full", "C"),
+    "a restore after another cluster's backup": (
+        f"{LIVE}, B new_id, B full, A full, C restore A 210, C full",
+        "C",
+    ),
     # Backups without a quorum, and those that could not verify continuity.
     "a stale member": (f"{LIVE}, X survive A 5, X full cut-off, A segment 1", "A"),
     "a stale member after a restore": (
@@ -156,6 +213,31 @@ CASES = {
         "A",
     ),
     "an unverified backup of an idle cluster": (f"{CHURNED}, A segment 1, A shrink 1, X full", "X"),
+    "a stale member of another cluster": (f"{LIVE}, X new_id, X full cut-off", "A"),
+    "a large stale member": (
+        f"{CHURNED}, A full, X put 900, X full cut-off, X shrink 0, A put 1, A full,"
+        " Y put 150, Y full cut-off",
+        "A",
+    ),
+    "a member that is far ahead": ("A full, X put 200, X full cut-off, A segment 300", "A"),
+    "a stale member before the first quorum": ("X full cut-off, A put 200, A full", "A"),
+    "never a quorum": ("X full cut-off, A put 200, A full cut-off", "A"),
+    "a stale member that catches up": (
+        f"{LIVE}, X survive A 5, X full cut-off, A shrink 0, A put 9, X alias A, X full",
+        "X",
+    ),
+    "another stale member between two lineages": (
+        f"{LIVE}, X put 150, X full cut-off, B alias A, B full",
+        "B",
+    ),
+    "a stale member is no turn of its cluster": (
+        f"{LIVE}, X put 150, X full cut-off, B alias A, B full, C alias X, C full",
+        "C",
+    ),
+    "unverified backups around one of the same revision": (
+        f"{CHURNED}, X full, A full, X full",
+        "X",
+    ),
     # Two histories with one ID.
     "alternating backups": (f"{TWO}, A full, B full", "AB"),
     "alternating lineages": (f"{TWO}, C alias A, C full, D alias B, D full", "CD"),
@@ -169,6 +251,7 @@ CASES = {
         "AB",
     ),
     "turns of an empty cluster": (f"{LIVE}, E full, A full, E full", "AE"),
+    "turns of two empty clusters": ("A put 9, A shrink 0, A full, E full, A full, E full", "AE"),
     "segments of both": (f"{TWO}, B segment 1, A segment 1", "AB"),
     "segments of the lower one": (f"{LIVE}, B put 300, B full, B segment 1, A segment 1", "AB"),
     "a single backup that is ahead": (f"{LIVE}, B put 300, B full, A segment 1", "AB"),
@@ -177,17 +260,143 @@ CASES = {
     "the original after a restored copy": (f"{FORKED}, C alias A, C full", "BC"),
     "one of two starts a lineage": (f"{TWO}, A full, B full, C alias A, C full", "BC"),
     "one of two loses its quorum": (f"{TWO}, A full, X alias A, X put 1, X full cut-off", "ABX"),
+    "a single backup of other data, before the first": (
+        "B put 9, B full, A put 200, A full, B segment 300",
+        "AB",
+    ),
+    "a new lineage of one of two": (f"{TWO}, A full, C alias A, C full", "BC"),
+    "a new lineage of one of two that fork": (
+        f"{LIVE}, B survive A 5, B full, A full, C alias A, C full",
+        "BC",
+    ),
+    "a new lineage with a rival of its own": (
+        "A put 5, A full, B alias A, B full, C put 150, C full, B full",
+        "BC",
+    ),
+    "one turn of a small restored cluster": (
+        f"{LIVE}, B restore A 5, B shrink 0, B put 9, B full, C alias A, C full",
+        "BC",
+    ),
+    "the original after a copy without writes": (
+        f"{LIVE}, B restore A 150, B full, C alias A, C full",
+        "C",
+    ),
+    "the best member after one that was behind": (
+        f"{LIVE}, B survive A 150, B full, C alias A, C full",
+        "C",
+    ),
+    "the best member after two recoveries": (
+        f"{LIVE}, B survive A 150, B full, D alias B, D full, C alias A, C full",
+        "C",
+    ),
+    "a turn that the cluster may continue": (
+        f"{LIVE}, B put 150, B shrink 0, B put 120, B shrink 110, B full, A put 900,"
+        " C alias A, C full",
+        "C",
+    ),
+    "a drill with a new ID between two lineages": (
+        f"{LIVE}, B restore A 205, B new_id, B put 3, B full, C alias A, C full",
+        "C",
+    ),
+    "a drill with a new ID, long ago": (
+        f"{LIVE}, B restore A 205, B new_id, B put 3, B full, A full, C alias A, C full",
+        "C",
+    ),
+    "a queue whose witnesses return": (
+        "A put 200, A full, B alias A, B put 100, B full, C alias A, C drop 168,"
+        " C put 100, C full, D alias A, D drop 100, D put 100, D full",
+        "D",
+    ),
+    "the old directory after a recovery": (
+        f"{LIVE}, B survive A 210, B put 9, B full, C alias A, C full",
+        "C",
+    ),
+    "the original after a copy that it does not contradict": (
+        f"{LIVE}, B restore A 210, B put 9, B full, C alias A, C full",
+        "C",
+    ),
+    "a small original after a restored copy": (
+        f"{LIVE}, B restore A 210, B put 99, B full, A shrink 0, A put 9, C alias A, C full",
+        "BC",
+    ),
     # A cluster that came back empty.
     "an empty start": (WIPED, "AE"),
     "an empty start with a new ID": (f"{LIVE}, E new_id, E full", "AE"),
-    "an empty start after a restore": (f"{RESTORED}, E full", "BE"),
+    "an empty start after a restore": (f"{RESTORED}, E full", "ABE"),
     "an empty start that overtakes": (f"{WIPED}, E segment 900, E shrink 1, E full", "AE"),
     "an empty start after three keys": ("A put 3, A full, E full", "AE"),
     "one key after ten": ("A put 10, A full, E put 1, E full", "AE"),
     "an empty start after segments": ("A full, A segment 200, E put 1, E full", "AE"),
     "the same first write": (f"A put 1 setup, {LIVE}, E put 1 setup, E full", "AE"),
-    "two empty starts": (f"{WIPED}, F put 1, F full", "AF"),
+    "two empty starts": (f"{WIPED}, F put 1, F full", "AEF"),
     "two empty starts with the same write": (f"{WIPED}, F put 1 E, F full", "AF"),
+    "the same first write, and many more": (
+        f"A put 1 setup, {LIVE}, E put 1 setup, E put 300, E shrink 3, E full",
+        "AE",
+    ),
+    "an empty start after a drill": (
+        f"{LIVE}, B restore A 210, B new_id, B full, A segment 50, E full",
+        "ABE",
+    ),
+    "an empty start after a drill of the last revision": (
+        f"{LIVE}, B restore A 210, B new_id, B put 1, B full, E full",
+        "ABE",
+    ),
+    "an empty start, and a drill of the old data": (
+        f"{WIPED}, B restore A 210, B new_id, B full, B shrink 1, B full, F alias E, F full",
+        "ABF",
+    ),
+    "an empty start that is much smaller, with many segments": (
+        f"{LIVE}, E full, E segment 900",
+        "AE",
+    ),
+    "an empty start that has deleted its keys": (
+        "A put 3, A full, E put 2, E shrink 0, E full",
+        "AE",
+    ),
+    "an empty start after a backup of format 1": (
+        "A write_as 0.1.0, A put 3, A full, E write_as current, E full",
+        "AE",
+    ),
+    "an empty start after an unverified backup": (
+        f"{CHURNED}, X full, A segment 1, A full, E full",
+        "AEX",
+    ),
+    "an empty start that joins an old lineage": (
+        "E full, A put 200, A new_id, A full, E full, E prune",
+        "AE",
+    ),
+    "an empty start that resembles an old small cluster": (
+        "S put 1 setup, S full, A put 1 setup, A put 200, A new_id, A full,"
+        " E put 1 setup, E put 1, E full",
+        "AE",
+    ),
+    "an empty start, and a member that was cut off": (
+        f"{WIPED}, X alias A, X put 5, X full cut-off",
+        "AEX",
+    ),
+    "an empty start in a store that began empty": (
+        "B full, A put 200, A full, C alias A, C full, E full",
+        "CE",
+    ),
+    "an empty start that overtakes an idle cluster": (
+        "A put 200, A full, E full, A full, E segment 300",
+        "AE",
+    ),
+    # A cluster that has shrunk between two backups.
+    "a cleanup": (f"{CHURNED}, X full", "X"),
+    "two cleanups of a successor": (
+        f"{RESTORED}, B shrink 0, B put 9, X alias B, X full, X shrink 0, X put 9,"
+        " Y alias B, Y full",
+        "Y",
+    ),
+    "a cleanup that only a stale member can verify": (
+        f"{LIVE}, X survive A 40, X full cut-off, A drop 33, A shrink 5, A put 9,"
+        " Y alias A, Y full",
+        "Y",
+    ),
+    "an empty start after a cleanup": (f"{CHURNED}, X full, E full", "EX"),
+    "a cleanup after a restore": (f"{RESTORED}, B shrink 0, B put 9, X alias B, X full", "X"),
 }
 # These depend on what manifests record since 0.7.0.
 NEW_CASES = {
@@ -198,7 +407,78 @@ NEW_CASES = {
         "B",
     ),
     "an unverified backup of the last revision": (f"{CHURNED}, X full, A segment 0", "A"),
+    "a segment that lags behind a backup": (f"{CHURNED}, X full, A late 5", "X"),
+    "a lower segment, long after a backup": (f"{CHURNED}, X full, A clock 99, A late 5", "AX"),
+    "a lower segment, long before the next backup": (
+        f"{CHURNED}, X full, A clock 99, A late 5, X clock 200, X full",
+        "AX",
+    ),
+    "a lagging segment beside a restored copy": (
+        f"{LIVE}, B restore A 210, B put 9, B full, A segment 1",
+        "AB",
+    ),
+    "a lagging segment of other data": ("A full, B put 150, B full, A segment 1", "AB"),
+    "a lagging segment beside a restored copy that is ahead": (
+        f"{CHURNED}, B restore A 230, B full, A late 5",
+        "AB",
+    ),
+    "two unverified backups": (f"{CHURNED}, X full, X put 1, X full, A segment 1", "A"),
 }
+# These depend on the stored origin, or on the upper bound of the Raft offset.
+ORIGIN_CASES = {
+    "a busy empty start with the same first write": (
+        f"A put 1 setup, {LIVE}, E put 1 setup, E busy, E full",
+        "AE",
+    ),
+    "a busy empty start after segments": ("A full, A segment 200, E put 1, E busy, E full", "AE"),
+    "a busy cleanup": (f"{CHURNED}, X busy, X full", "X"),
+    "a successor that shrinks, and retention": (
+        f"{RESTORED}, B shrink 0, B segment 9, B full, B prune",
+        "B",
+    ),
+    "an empty start that overtakes, and retention": (
+        f"{WIPED}, E segment 900, E shrink 0, E put 1, E full, E prune",
+        "AE",
+    ),
+    "a cleanup after an empty start, and retention": (
+        f"{WIPED}, E segment 900, E shrink 0, E put 1, E full, E prune, E shrink 0,"
+        " E put 1, X alias E, X full",
+        "AX",
+    ),
+    "a backup by an earlier release, and retention": (
+        f"{RESTORED}, B shrink 0, B segment 9, B write_as 0.7.0, B full,"
+        " B write_as current, B full, B prune 2",
+        "B",
+    ),
+    "a drill of an empty start, and retention": (
+        f"{WIPED}, B restore E 2, B new_id, B full, E full, E prune, E shrink 0, E put 1,"
+        " X alias E, X full",
+        "ABX",
+    ),
+    "a cleanup after an empty start": (
+        f"{WIPED}, E segment 900, E shrink 0, E put 1, X alias E, X full",
+        "AX",
+    ),
+    "a segment that lags behind the second backup": (
+        f"{CHURNED}, X full, X clock 99, X put 20, X full, A late 5",
+        "X",
+    ),
+    "a cluster that has been overtaken by another": (
+        "A put 5, A full, B put 50, B shrink 0, B put 9, B full, A segment 900,"
+        " B shrink 0, B put 9, C alias B, C full",
+        "AC",
+    ),
+    "a restore settles nothing about a later cluster": (
+        f"{LIVE}, B restore A 5, B full, O put 900, O new_id, O full, B shrink 0,"
+        " B put 9, X alias B, X full, Y alias B, Y full",
+        "AOY",
+    ),
+    "an unverified backup that a stale member continues, and retention": (
+        f"{CHURNED}, X full, A segment 1, A full, A prune, X put 300, X full cut-off",
+        "A",
+    ),
+}
+ALL_CASES = CASES | NEW_CASES | ORIGIN_CASES
 
 
 def outcome(catalog, target):
@@ -208,11 +488,12 @@ def outcome(catalog, target):
         return "".join(sorted(re.findall(r"(?:pass|or) --lineage=(\w+) \(", str(error))))
 
 
-@pytest.mark.parametrize("case", CASES | NEW_CASES)
+@pytest.mark.parametrize("case", ALL_CASES)
 def test_restore_without_flag_takes_the_successor_or_lists_the_choices(case):
-    steps, expected = (CASES | NEW_CASES)[case]
-    for is_old_release in {False, case in CASES}:
-        catalog = Story(steps, is_old_release=is_old_release).catalog
+    steps, expected = ALL_CASES[case]
+    releases = {"0.6.0": CASES, "0.7.0": CASES | NEW_CASES, CURRENT: ALL_CASES}
+    for release in (release for release, cases in releases.items() if case in cases):
+        catalog = Story(steps, release).catalog
         assert outcome(catalog, RestoreTarget()) == expected
         for name in expected:
             assert outcome(catalog, RestoreTarget(lineage=name)) == name
@@ -238,8 +519,43 @@ def test_restore_without_flag_takes_the_successor_or_lists_the_choices(case):
         ("a successor with the same ID", "A", "A"),
         ("alternating backups", "A", "AB"),
         ("segments of both", "B", "AB"),
+        ("a restore after alternating backups", "A", "AB"),
+        ("a restore after another cluster's backup", "A", "AB"),
     ],
 )
 def test_restore_to_the_time_of_a_backup_follows_the_same_rules(case, backup, expected):
     story = Story(CASES[case][0])
     assert outcome(story.catalog, RestoreTarget(time_ms=story.times[backup])) == expected
+
+
+@pytest.mark.slow
+def test_origin_of_a_queue_is_bounded_and_outlasts_many_lineages():
+    def queue(name):
+        cleanups = (
+            f"{name}{n} alias {name}, {name} shrink 0, {name} put 9, {name}{n} full"
+            for n in range(RELATED_MAX + 5)
+        )
+        return ", ".join(cleanups)
+
+    story = Story(
+        f"A put 1, {queue('A')}, A put 200, Z alias A, Z full, E put 1, E full,"
+        f" E put 900, {queue('E')}"
+    )
+    assert len(story.backups[-1].origin) == 2 * RELATED_MAX
+    assert len(story.backups[-1].manifest()) < MANIFEST_BYTES_MAX / 8
+    assert outcome(story.catalog, RestoreTarget()) == f"E{RELATED_MAX + 4}Z"
+    assert outcome(story.catalog, RestoreTarget(time_ms=story.times["Z"])) == "Z"
+
+
+def test_only_a_contradicting_chain_of_the_same_lineage_is_a_fork(tmp_path):
+    writer, original = store_life.StoreWriter(tmp_path, 0, random.Random(0)), store_life.Cluster()
+    original.put(b"key", b"common")
+    writer.back_up(original)
+    copy = original.copy()
+    copy.put(b"key", b"copy")
+    fork = writer.back_up(copy)
+    stranger = replace(fork, lineage="other")
+    backups = [*read_catalog(writer.store).backups, stranger]
+    assert forked_from(backups[0], original, backups) == []  # it lacks that revision
+    original.put(b"key", b"original")
+    assert forked_from(backups[0], original, backups) == [fork]

@@ -1,0 +1,119 @@
+"""Finds the cluster to back up, if the endpoints lead to several.
+
+A member that has lost its directory, or was restored alone, responds for a cluster of its own. The
+client would take whichever endpoint comes first.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Sequence
+from contextlib import suppress
+from dataclasses import dataclass, replace
+
+from kvorum.client import Client
+from kvorum.errors import WireError
+from kvorum.ops.cluster_status import ClusterView, fetch_cluster_status, fetch_status
+from kvorum.ops.errors import RefusedError
+from kvorum.ops.foreign_endpoints import find_foreign_endpoints
+from kvorum.ops.member_reads import list_members
+from kvorum.proto.rpc_pb2 import MemberListResponse, StatusResponse
+
+
+class NoMajorityError(RefusedError):
+    """The endpoints lead to several clusters, and none has over half of the responding members."""
+
+
+@dataclass(frozen=True, slots=True)
+class _Endpoint:
+    url: str
+    status: StatusResponse
+    listed: MemberListResponse | None
+    """None for a learner, which may not serve the member list."""
+
+
+async def fetch_own_cluster(client: Client) -> ClusterView:
+    """Return the status of the cluster that has more than half of the responding members.
+
+    Its `foreign_endpoints` names the endpoints that were left out.
+
+    Raises:
+        NoMajorityError: there is no such cluster. Also see `fetch_cluster_status`.
+    """
+    view = await fetch_cluster_status(client)
+    # Seen from some members, another cluster's endpoint only looks like no member's.
+    if not (view.foreign_endpoints or view.stray_endpoints):
+        return view
+    groups = sorted(await _group_endpoints(client), key=_count_members, reverse=True)
+    if len(groups) < 2 and not view.foreign_endpoints:
+        return view
+    own, foreign = next(iter(groups), []), [one for group in groups[1:] for one in group]
+    if 2 * _count_members(own) <= sum(map(_count_members, groups)):
+        raise NoMajorityError(
+            f"the endpoints belong to {len(groups)} clusters, and none has more than half of the"
+            f" responding members: {'; '.join(map(_describe, groups))}",
+            "pass the endpoints of one cluster only",
+        )
+    urls = [endpoint.url for endpoint in own]
+    async with client.at(*urls) as narrowed:
+        view = await fetch_cluster_status(narrowed, ignored=_urls_of(foreign).difference(urls))
+    messages = (f"{one.url} belongs to another cluster than {', '.join(urls)}" for one in foreign)
+    return replace(view, foreign_endpoints=tuple(messages))
+
+
+async def _group_endpoints(client: Client) -> list[list[_Endpoint]]:
+    """Group the endpoints that respond by their cluster."""
+    read = await asyncio.gather(*(_read(client, url) for url in dict.fromkeys(client.endpoints)))
+    groups: list[list[_Endpoint]] = []
+    # The first of a group stands for it, so it should know the members and their leader.
+    for endpoint in sorted(filter(None, read), key=lambda e: (not e.listed, not e.status.leader)):
+        for group in groups:
+            if await _are_one_cluster(client, group[0], endpoint):
+                group.append(endpoint)
+                break
+        else:
+            groups.append([endpoint])
+    return groups
+
+
+async def _read(client: Client, url: str) -> _Endpoint | None:
+    async with client.at(url) as member:  # a token of one cluster is not valid in another
+        _, status = await fetch_status(member, url)
+        if isinstance(status, str):
+            return None
+        with suppress(WireError):
+            return _Endpoint(url, status, await list_members(member, url))
+    return _Endpoint(url, status, None)
+
+
+async def _are_one_cluster(client: Client, first: _Endpoint, second: _Endpoint) -> bool:
+    """Ask from both sides, because a member without a leader is foreign to nobody with its ID."""
+    for one, other in ((first, second), (second, first)):
+        listed = one.listed or MemberListResponse(header=one.status.header)
+        if one.listed is None and listed.header.cluster_id == other.status.header.cluster_id:
+            continue
+        responses: dict[str, StatusResponse | str] = {one.url: one.status, other.url: other.status}
+        async with client.at(one.url, other.url) as pair:
+            if await find_foreign_endpoints(pair, listed, one.status.leader, responses):
+                return False
+    return True
+
+
+def _count_members(group: Sequence[_Endpoint]) -> int:
+    """Count a member once, even if several URLs lead to it."""
+    return len({endpoint.status.header.member_id for endpoint in group})
+
+
+def _describe(group: Sequence[_Endpoint]) -> str:
+    urls = ", ".join(endpoint.url for endpoint in group)
+    return f"{urls} (cluster {group[0].status.header.cluster_id:x})"
+
+
+def _urls_of(endpoints: Sequence[_Endpoint]) -> set[str]:
+    """Return the endpoints, and the URLs that their members advertise."""
+    urls = {endpoint.url for endpoint in endpoints}
+    for endpoint in endpoints:
+        for member in endpoint.listed.members if endpoint.listed else ():
+            if endpoint.status.header.member_id == member.ID:
+                urls.update(member.clientURLs)
+    return urls

@@ -1,0 +1,134 @@
+"""A backup takes the cluster of most endpoints, whichever comes first."""
+
+import asyncio
+import shutil
+from contextlib import ExitStack
+from itertools import permutations
+
+import pytest
+
+from kvorum.client import Client
+from kvorum.ops.backup.full.endpoints import NoMajorityError, fetch_own_cluster
+from kvorum.proto.rpc_pb2 import LeaseGrantRequest
+from tests.cluster import start_cluster, start_member
+from tests.interop.params import extended
+from tests.robustness.calls import Calls
+from tests.runbook.backups import backup_service, backups_of, newest_of
+from tests.runbook.ops_cli import DONE, FAILED, NOT_CHECKED, REFUSED, kvorum
+from tests.servers import free_port, start_server
+from tests.waiting import wait_until
+
+
+def put(target, **fields):
+    with Calls(target) as calls:
+        return calls.put(b"key", b"value", **fields).header.revision
+
+
+def leave(cluster, way):
+    """Make the first member a cluster of its own, at the same client URL."""
+    cluster.move_leader(1)
+    cluster.kill(0)
+    member = cluster.members[0]
+    # Out of the others' reach: it would tell them that they are removed.
+    member.extra_flags.append(f"--listen-peer-urls=http://127.0.0.1:{free_port()}")
+    if way == "empty":
+        shutil.rmtree(member.data_dir)
+        member.extra_flags.append(f"--initial-cluster=m1={cluster.advertised[0]}")
+    else:
+        member.extra_flags.append("--force-new-cluster")
+    cluster.restart(0)
+
+
+@pytest.mark.parametrize(
+    ("kind", "way"),
+    [("kvorum", "forced"), extended("kvorum", "empty"), extended("stock3.6", "forced")],
+)
+def test_backup_takes_the_majority_and_fails_if_a_member_has_left(kind, way, tmp_path):
+    def back_up(*endpoints):
+        at = f"--endpoints={','.join(endpoints)}"
+        return kvorum("backup", "--once", f"--store={tmp_path}", at)
+
+    async def check_every_order():
+        for endpoints in permutations(cluster.endpoints):
+            async with Client(endpoints) as client:
+                view = await fetch_own_cluster(client)
+            assert [member.name for member in view.members if member.status] == ["m2", "m3"]
+        async with Client([left, left.replace("127.0.0.1", "localhost"), second]) as client:
+            with pytest.raises(NoMajorityError):  # two URLs of one member count once
+                await fetch_own_cluster(client)
+
+    with start_cluster([kind] * 3) as cluster:
+        left, second, _ = cluster.endpoints
+        leave(cluster, way)
+        revision = put(cluster.targets[1])
+        asyncio.run(check_every_order())
+        assert (back_up(left, second).returncode, backups_of(str(tmp_path))) == (REFUSED, [])
+        done = back_up(*cluster.endpoints)
+        assert (done.returncode, newest_of(str(tmp_path))) == (FAILED, revision)
+        assert f"{left} belongs to another cluster" in done.stderr.splitlines()[-1]
+        assert back_up(*cluster.endpoints[1:]).returncode == DONE
+
+
+@pytest.mark.extended
+def test_backup_of_a_majority_without_quorum_exits_with_4(tmp_path):
+    with start_cluster(["kvorum"] * 5) as cluster:
+        leave(cluster, "forced")
+        cluster.kill(3)
+        cluster.kill(4)
+        at = f"--endpoints={','.join(cluster.endpoints)}"
+        assert kvorum("backup", "--once", f"--store={tmp_path}", at).returncode == NOT_CHECKED
+    assert [backup.member for backup in backups_of(str(tmp_path))] in (["m2"], ["m3"])
+
+
+@pytest.mark.extended
+@pytest.mark.parametrize("kind", ["kvorum", "stock3.6"])
+def test_backup_with_a_password_takes_the_majority_beside_an_empty_member(kind, tmp_path):
+    async def enable_auth():
+        async with Client(cluster.endpoints) as client:
+            await client.auth.user_add("root", "secret")
+            await client.auth.user_grant_role("root", "root")
+            await client.auth.enable()
+
+    with start_cluster([kind] * 3) as cluster, start_member(kind) as empty:
+        revision = put(cluster.targets[0])
+        asyncio.run(enable_auth())
+        words = "backup", "--once", f"--store={tmp_path}", "--user=root:secret"
+        for endpoints in (
+            [empty.client_url, *cluster.endpoints],
+            [*cluster.endpoints, empty.client_url],
+        ):
+            done = kvorum(*words, f"--endpoints={','.join(endpoints)}")
+            assert "belongs to another cluster" in done.stderr.splitlines()[-1], done.stderr
+    assert [backup.revision for backup in backups_of(str(tmp_path))] == [revision] * 2
+
+
+def test_service_stays_with_the_majority_when_the_first_endpoint_leaves(tmp_path):
+    (store := tmp_path / "store").mkdir()
+    with start_cluster() as cluster:
+        at = f"--endpoints={','.join(cluster.endpoints)}"
+        with backup_service(str(store), at, log=tmp_path / "log") as service:
+            wait_until(lambda: backups_of(str(store)), "the full backup")
+            leave(cluster, "empty")
+            with Calls(cluster.targets[1]) as calls:
+                revision = put(
+                    cluster.targets[1], lease=calls.grant_call(LeaseGrantRequest(TTL=999)).ID
+                )
+            wait_until(lambda: newest_of(str(store)) == revision, "the segment")
+            service.terminate()
+            assert service.wait() == DONE, (tmp_path / "log").read_text()
+    assert len({backup.lineage for backup in backups_of(str(store))}) == 1
+    restored = kvorum("restore", f"--store={store}", f"--save-snapshot={tmp_path / 'restored.db'}")
+    assert (restored.returncode, "before the TTL was recorded" in restored.stderr) == (DONE, False)
+
+
+def test_service_reports_a_failure_until_one_cluster_has_the_majority(tmp_path):
+    (store := tmp_path / "store").mkdir()
+    with ExitStack() as stack:
+        first, second = (stack.enter_context(start_server()) for _ in range(2))
+        at, log = f"--endpoints={first.client_url},{second.client_url}", tmp_path / "log"
+        stack.enter_context(backup_service(str(store), at, log=log))
+        wait_until(lambda: "none has more than half" in log.read_text(), "the failure")
+        assert not backups_of(str(store))
+        first.kill9()
+        revision = put(second.target)
+        wait_until(lambda: newest_of(str(store)) == revision, "the backup")
