@@ -137,7 +137,8 @@ class Story:
         self.backups[self.backups.index(backup)] = longer
 
     def late(self, count):
-        """Store a segment that ends before the cluster's revision."""
+        """Store a segment that was received before the last step, and lacks the last revisions."""
+        self.now_ms -= 1500
         cluster = self.cluster
         self.cluster = replace(cluster, revision=cluster.revision - int(count))
         self.segment(0)
@@ -417,9 +418,13 @@ NEW_CASES = {
         f"{LIVE}, B restore A 210, B put 9, B full, A segment 1",
         "AB",
     ),
-    "a lagging segment of other data": ("A full, B put 150, B full, A segment 1", "AB"),
+    "a lagging segment of other data": ("A full, A put 1, B put 150, B full, A late 0", "AB"),
     "a lagging segment beside a restored copy that is ahead": (
         f"{CHURNED}, B restore A 230, B full, A late 5",
+        "AB",
+    ),
+    "a segment just after another cluster's backup": (
+        "A put 1, A full, B put 50, B shrink 0, B put 9, B full, A segment 1",
         "AB",
     ),
     "two unverified backups": (f"{CHURNED}, X full, X put 1, X full, A segment 1", "A"),
