@@ -200,6 +200,11 @@ CASES = {
         f"{LIVE}, B new_id, B full, A full, C restore A 210, C full",
         "C",
     ),
+    "a restore that seems to continue a drill": (
+        f"{LIVE}, D restore A 5, D shrink 0, D put 9, D full,"
+        " B restore A 5, B put 20, B shrink 4, B full",
+        "B",
+    ),
     # Backups without a quorum, and those that could not verify continuity.
     "a stale member": (f"{LIVE}, X survive A 5, X full cut-off, A segment 1", "A"),
     "a stale member after a restore": (

@@ -53,6 +53,7 @@ class Life:
         self.lost: Stored | None = None
         """What the cluster had stored before it came back empty."""
         self.has_gone_back = self.is_drill_last = self.is_proven_successor = False
+        self.is_cloned = False
         self.set_up()
         self.put(rng.choice((0, 5, 80)))
         rng.choice((self.once, self.full))()
@@ -188,6 +189,7 @@ class Life:
         copy = self.restored_copy()
         self.put(self.rng.choice((1, 5)), copy, is_captured=False)
         backup = self.writer.back_up(copy)
+        self.is_cloned |= backup.lineage in self.true.lineages
         self.drills.append(Stored(copy.id, copy.revision, copy.raft_offset, {backup.lineage}))
         if self.lost and self.lost.is_overtaken_by(backup):
             self.lost = None
@@ -202,6 +204,8 @@ class Life:
     # What docs/backups.md promises.
 
     def check(self):
+        if self.is_cloned:
+            return "a copy with the same ID has written to the original's lineage"
         backups = read_catalog(self.writer.store).backups
         choice = choose_lineage(backups)
         if choice.refusal:
