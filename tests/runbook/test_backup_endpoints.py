@@ -132,3 +132,19 @@ def test_service_reports_a_failure_until_one_cluster_has_the_majority(tmp_path):
         first.kill9()
         revision = put(second.target)
         wait_until(lambda: newest_of(str(store)) == revision, "the backup")
+
+
+@pytest.mark.parametrize("way", ["empty", extended("forced")])
+def test_service_returns_to_the_majority_after_only_another_cluster_responded(way, tmp_path):
+    (store := tmp_path / "store").mkdir()
+    with start_cluster() as cluster:
+        leave(cluster, way)
+        cluster.kill(1)
+        cluster.kill(2)
+        at = f"--endpoints={','.join(cluster.endpoints)}"
+        with backup_service(str(store), at, log=tmp_path / "log"):
+            wait_until(lambda: backups_of(str(store)), "the backup of the member that has left")
+            cluster.restart(1, wait=False)
+            cluster.restart(2)
+            revision = put(cluster.targets[1])
+            wait_until(lambda: newest_of(str(store)) == revision, "the majority's write")
