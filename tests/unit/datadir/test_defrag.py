@@ -113,7 +113,7 @@ def test_failed_write_leaves_the_old_file(
     def fail(*_: object) -> None:
         raise OSError("no space left on device")
 
-    monkeypatch.setattr(defragmenting.os, "rename", fail)
+    monkeypatch.setattr(defragmenting.os, "replace", fail)
     with pytest.raises(OSError, match="no space"):
         defrag(tmp_path)
     assert database.read_bytes() == before

@@ -17,7 +17,6 @@ from kvorum.rpc import admission
 from kvorum.server.scheduling.time_budget import Background, call_in_turn
 from tests.servers import free_port
 from tests.unit.embed.test_member import ANY_PORT, config_of
-from tests.unit.rpc.test_intake import keep_saturated
 from tests.waiting import TIMEOUT_S, in_time
 
 
@@ -58,8 +57,8 @@ async def test_metrics_port_serves_probes_and_metrics(tmp_path: Path) -> None:
         await ask(url, "/livez")
 
 
-@pytest.mark.parametrize("backlog", ["long work", "unparsed requests"])
-async def test_backlog_of_clients_holds_back_only_the_client_port(
+@pytest.mark.parametrize("backlog", ["long work", "watcher"])
+async def test_backlog_of_a_new_client_holds_back_only_the_client_port(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, backlog: str
 ) -> None:
     def work(owner: object) -> None:
@@ -75,18 +74,22 @@ async def test_backlog_of_clients_holds_back_only_the_client_port(
 
     for clock in ("monotonic_s", "cpu_s"):
         monkeypatch.setattr(admission, clock, lambda: 0.0)
-    peer_urls, count = (f"http://127.0.0.1:{free_port()}",), admission.WINDOW_MIN + 3
+    peer_urls, count = (f"http://127.0.0.1:{free_port()}",), admission.WINDOW_MIN + 2
     config = config_of(tmp_path, listen_metrics_urls=ANY_PORT, listen_peer_urls=peer_urls)
     async with Member(config) as member, AsyncExitStack() as stack, asyncio.timeout(TIMEOUT_S):
-        owners = {"a client", Background.COMPACTION}
+        first = await stack.enter_async_context(Client(member.client_urls))
+        await first.kv.put(b"key", b"")
+        (connection,) = member._serving.client[0].connections
+        owners, state = {connection.owner, Background.COMPACTION}, member.server.state
         stack.callback(owners.clear)
         work(Background.COMPACTION)
         if backlog == "long work":
-            work("a client")
-            end_backlog = partial(owners.remove, "a client")
+            work(connection.owner)
+            end_backlog = partial(owners.remove, connection.owner)
         else:
-            intake = member._serving.client[0].intake
-            end_backlog = partial(intake.discard, keep_saturated(intake, []))
+            state._watch_scheduled, end_backlog = True, state._sync_watches
+            watcher = await stack.enter_async_context(first.watch(b"key", start_revision=1))
+            await watcher.wait_created()
         clients = [await connect(member.client_urls[0]) for _ in range(count)]
         for url in (*peer_urls, *member.metrics_urls) * count:
             assert await (await connect(url)).readline()
