@@ -7,6 +7,8 @@ same hash, and all watches have told the same.
 
 from __future__ import annotations
 
+import json
+import os
 from contextlib import ExitStack
 
 import pytest
@@ -16,6 +18,7 @@ from tests.cluster import Cluster, is_kvorum, start_cluster
 from tests.interop.clients import Watching, put_for_sure, use_every_kind_of_write
 from tests.interop.params import extended
 from tests.robustness.calls import DEADLINE_S, Calls
+from tests.waiting import wait_until
 
 WRITES = 40
 
@@ -101,3 +104,18 @@ def compact_on_every_member(cluster: Cluster) -> None:
         with Calls(target) as calls:
             calls.compact(calls.revision() - 5)
             put_for_sure(calls, b"after", target.encode())
+
+
+def test_member_serves_beside_a_stock_member_whose_name_is_not_utf8() -> None:
+    """Stock publishes the bytes of its name, and stores U+FFFD for the invalid ones."""
+    with start_cluster((), wait=False) as cluster:
+        for kind, name in (("kvorum", b"K\xf6ln"), ("stock3.6", b"Z\xfcrich")):
+            cluster.members[cluster.add_server(kind)].name = os.fsdecode(name)
+        cluster.start()
+        cluster.wait_healthy()
+
+        def published_names() -> set[str]:
+            listed = json.loads(cluster.members[0].request("/v3/cluster/member/list", "{}").text)
+            return {one["name"] for one in listed["members"] if "clientURLs" in one}
+
+        wait_until(lambda: published_names() == {"K\ufffdln", "Z\ufffdrich"})

@@ -22,6 +22,7 @@ from kvorum.cluster.members import Cluster
 from kvorum.cluster.store import MembershipStore
 from kvorum.datadir.v2data import V2Data
 from kvorum.errors import ConfigError, DecodeError, WireError
+from kvorum.golang.quote import to_text, to_valid
 from kvorum.proto import entries
 from kvorum.proto.etcdserver_pb2 import Request as V2Request
 from kvorum.proto.raft_internal_pb2 import InternalRaftRequest
@@ -262,4 +263,5 @@ def _apply(cluster: Cluster, request: InternalRaftRequest) -> None:
     if request.HasField("cluster_member_attr_set"):
         published = request.cluster_member_attr_set
         attributes = published.member_attributes
-        cluster.set_attributes(published.member_ID, attributes.name, attributes.client_urls)
+        name = to_valid(to_text(attributes.name))
+        cluster.set_attributes(published.member_ID, name, attributes.client_urls)

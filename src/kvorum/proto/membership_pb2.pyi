@@ -19,9 +19,9 @@ class Attributes(_message.Message):
     __slots__ = ("name", "client_urls")
     NAME_FIELD_NUMBER: _ClassVar[int]
     CLIENT_URLS_FIELD_NUMBER: _ClassVar[int]
-    name: str
+    name: bytes
     client_urls: _containers.RepeatedScalarFieldContainer[str]
-    def __init__(self, name: _Optional[str] = ..., client_urls: _Optional[_Iterable[str]] = ...) -> None: ...
+    def __init__(self, name: _Optional[bytes] = ..., client_urls: _Optional[_Iterable[str]] = ...) -> None: ...
 
 class Member(_message.Message):
     __slots__ = ("ID", "raft_attributes", "member_attributes")

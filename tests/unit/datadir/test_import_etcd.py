@@ -144,13 +144,13 @@ def test_import_replays_wal_from_snapshot_to_consistent_index(
     renamed = Member(id=OWN.id, peer_urls=OWN.peer_urls, name="in the snapshot")
     stock.snapshot_at = stock.put(b"a", b"")
     stock.snapshot_data = v2store.encode([renamed], [0xDD], Version(3, 5))
-    attributes = Attributes(name="of the log", client_urls=[])
+    attributes = Attributes(name=b"of the log \xfc", client_urls=[])
     publication = {"member_ID": OWN.id, "member_attributes": attributes}
     stock.applied = stock.request(cluster_member_attr_set=publication)
     stock.request(cluster_version_set={"ver": "3.6.0"})
     stock.write()
     with closing(opened(stock)) as member:
-        assert [m.name for m in member.cluster.members()] == ["of the log"]
+        assert [m.name for m in member.cluster.members()] == ["of the log \ufffd"]
         assert member.cluster.removed_ids() == [0xDD]
         assert str(member.cluster.version) == "3.5.0"
         assert (member.applied_index, member.snapshot_index) == (3, 2)
