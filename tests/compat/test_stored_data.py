@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import json
+import re
 import shutil
 import subprocess
 import sys
@@ -22,7 +23,7 @@ from kvorum.proto.auth_pb2 import Permission
 from kvorum.storage import Backend
 from kvorum.storage.layouts import SPLIT, WHOLE
 from kvorum.storage.lmdb_file import LmdbFile
-from tests.cluster import start_cluster
+from tests.cluster import Cluster, start_cluster
 from tests.compat.releases import (
     BEFORE_LAYOUT_2,
     DEADLINE_S,
@@ -314,6 +315,26 @@ def test_jwt_invalidations_survive_an_upgrade(release: Release, tmp_path: Path) 
     assert not logouts.covers(b"root", revision)
 
 
+def leave_behind(cluster: Cluster, lagging: int, release: Release) -> None:
+    """Stop a member, and write until it needs a snapshot, whichever of the others leads."""
+    others = [index for index in cluster.running() if index != lagging]
+    for index in others:
+        # A member that has sent a snapshot retains its Raft log for 30 s, or until it restarts.
+        if "sending database snapshot" in cluster.members[index].log_text():
+            cluster.restart(index)
+    cluster.stop(lagging)
+    cluster.wait_leader()
+    last_index = max(cluster.status(index).raftIndex for index in others)
+    for prefix in (b"a", b"b"):
+        asyncio.run(write_history(cluster.targets[others[0]], release, prefix))
+
+    def has_compacted(index: int) -> bool:
+        found = re.findall(r'"compact-index":(\d+)', cluster.members[index].log_text())
+        return any(int(compacted) > last_index for compacted in found)
+
+    wait_until(lambda: all(map(has_compacted, others)), "a Raft log is not compacted")
+
+
 def test_member_keeps_its_layout_through_snapshots_from_another() -> None:
     release = BEFORE_LAYOUT_2[-1].extract()
     old = replace(release, has_auth=False)
@@ -323,11 +344,9 @@ def test_member_keeps_its_layout_through_snapshots_from_another() -> None:
         cluster.start()
         cluster.wait_healthy()
         for leader, lagging, runs in ((0, 2, release), (1, 2, TODAY), (2, 0, TODAY)):
+            leave_behind(cluster, lagging, old)
             cluster.move_leader(leader)
             member = cluster.members[lagging]
-            cluster.stop(lagging)
-            for prefix in (b"a", b"b"):
-                asyncio.run(write_history(cluster.targets[leader], old, prefix))
             count, member.env = member.log_text().count("applied snapshot"), runs.variables
             cluster.restart(lagging)
             wait_until(
