@@ -34,7 +34,7 @@ SIZES = {
     "--waiters": (1000, "lock"),
     "--holders": (50, "overload and flood"),
     "--leases": (500, "renewals"),
-    "--healthy-clients": (800, HEALTHY),
+    "--healthy-clients": (400, HEALTHY),
 }
 
 
