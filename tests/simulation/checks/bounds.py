@@ -85,7 +85,7 @@ class MemberBounds:
         state, before = self._server.state, self._compaction
         store, self._compaction = state.store, ()
         awaits_disk = state.compaction_pace.awaits_commit and not state.backend.is_settled
-        may_run = not (store.pins or awaits_disk)
+        may_run = not (store.pins or awaits_disk or state.backend.is_rewriting)
         if store.compactions and may_run and len(self._applied) > 1:
             self._compaction = store.compactions[0], sum(store.counters.compaction_pauses_ms.counts)
             self._check(self._compaction != before, "a compaction makes no progress")
