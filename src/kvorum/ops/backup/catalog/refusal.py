@@ -39,6 +39,6 @@ def warn_of_refusal(store: Store, report_progress: ProgressCallback) -> None:
         report_progress(
             f"warning: a restore from {store.url} would refuse to choose between the lineages"
             f" {', '.join(one.id for one in choice.options)}, because {choice.refusal}. Compare"
-            " them with `kvorum backup --list`. Then move the unwanted ones out of the store, or"
-            " restore with --lineage"
+            " them with `kvorum backup --list --store=STORE`. Then move the unwanted ones out of"
+            " the store, or restore with --lineage"
         )
