@@ -74,6 +74,7 @@ class Space:
 
         def checked_apply(batch: list[Entry]) -> None:
             is_due = state.backend.size() >= self._sim.config.quota_backend_bytes and not in_flight
+            is_due = is_due and state.has_joined()  # a joining member proposes nothing
             count = len(proposed)
             apply(batch)
             states = oracle.states[batch[0].index - 1 : batch[-1].index + 1]
