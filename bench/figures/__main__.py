@@ -16,7 +16,6 @@ import time
 from pathlib import Path
 
 from bench.arguments import ROOT, SERVERS, commands_of, run
-from bench.chart import draw_ratios
 from bench.facts import busy_cores, release_of
 from bench.figures import tables
 from bench.figures.runs import (
@@ -97,6 +96,8 @@ def measure_all(names: list[str], programs: dict[str, str]) -> list[str]:
 
 
 def main() -> None:
+    from bench.chart import draw_ratios  # noqa: PLC0415 - `make test` installs no matplotlib
+
     parser = argparse.ArgumentParser(
         prog="python -m bench.figures",
         description=__doc__,
