@@ -148,3 +148,36 @@ def test_service_returns_to_the_majority_after_only_another_cluster_responded(wa
             cluster.restart(2)
             revision = put(cluster.targets[1])
             wait_until(lambda: newest_of(str(store)) == revision, "the majority's write")
+
+
+def test_service_leaves_a_copy_that_has_the_id_of_a_member(tmp_path):
+    (store := tmp_path / "store").mkdir()
+    with ExitStack() as stack:
+        cluster = stack.enter_context(start_cluster())
+        for index in range(3):
+            cluster.kill(index)
+        data_dir = shutil.copytree(cluster.members[0].data_dir, tmp_path / "copy")
+        flags = ["--force-new-cluster"]
+        copy = stack.enter_context(start_server(data_dir=data_dir, extra_flags=flags))
+        at = f"--endpoints={','.join([*cluster.endpoints, copy.client_url])}"
+        stack.enter_context(backup_service(str(store), at, log=tmp_path / "log"))
+        wait_until(lambda: backups_of(str(store)), "the backup of the copy")
+        for index in range(3):
+            cluster.restart(index, wait=False)
+        cluster.wait_healthy()
+        revision = put(cluster.targets[1])
+        wait_until(lambda: newest_of(str(store)) == revision, "the majority's write")
+
+
+def test_service_keeps_its_watch_while_a_restart_causes_a_tie(tmp_path):
+    (store := tmp_path / "store").mkdir()
+    with start_cluster() as cluster, start_server() as other:
+        cluster.move_leader(0)  # the service prefers a follower
+        endpoints, log = [*cluster.endpoints[:2], other.client_url], tmp_path / "log"
+        with backup_service(str(store), f"--endpoints={','.join(endpoints)}", log=log):
+            wait_until(lambda: backups_of(str(store)), "the full backup")
+            cluster.move_leader(1)
+            cluster.kill(0)
+            wait_until(lambda: "none has more than half" in log.read_text(), "the failure")
+            revision = put(cluster.targets[1])
+            wait_until(lambda: newest_of(str(store)) == revision, "the write during the tie")

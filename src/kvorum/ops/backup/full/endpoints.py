@@ -44,9 +44,35 @@ async def fetch_own_cluster(client: Client) -> ClusterView:
     # Seen from some members, another cluster's endpoint only looks like no member's.
     if not (view.foreign_endpoints or view.stray_endpoints):
         return view
-    groups = sorted(await _group_endpoints(client), key=_count_members, reverse=True)
+    groups = await _group_endpoints(client)
     if len(groups) < 2 and not view.foreign_endpoints:
         return view
+    own, foreign = _split_by_majority(groups)
+    urls = [endpoint.url for endpoint in own]
+    async with client.at(*urls) as narrowed:
+        view = await fetch_cluster_status(narrowed, ignored=_urls_of(foreign).difference(urls))
+    messages = (f"{one.url} belongs to another cluster than {', '.join(urls)}" for one in foreign)
+    return replace(view, foreign_endpoints=tuple(messages))
+
+
+async def is_outvoted(client: Client, url: str) -> bool:
+    """Return whether `url` leads to another cluster than most of the responding members do.
+
+    It takes a URL, because a copy of a member has that member's ID.
+
+    Raises:
+        NoMajorityError
+    """
+    groups = await _group_endpoints(client)
+    if len(groups) < 2:
+        return False
+    own, foreign = _split_by_majority(groups)
+    return url in _urls_of(foreign).difference(endpoint.url for endpoint in own)
+
+
+def _split_by_majority(groups: list[list[_Endpoint]]) -> tuple[list[_Endpoint], list[_Endpoint]]:
+    """Return the group with more than half of the members, and all other endpoints."""
+    groups = sorted(groups, key=_count_members, reverse=True)
     own, foreign = next(iter(groups), []), [one for group in groups[1:] for one in group]
     if 2 * _count_members(own) <= sum(map(_count_members, groups)):
         raise NoMajorityError(
@@ -54,11 +80,7 @@ async def fetch_own_cluster(client: Client) -> ClusterView:
             f" responding members: {'; '.join(map(_describe, groups))}",
             "pass the endpoints of one cluster only",
         )
-    urls = [endpoint.url for endpoint in own]
-    async with client.at(*urls) as narrowed:
-        view = await fetch_cluster_status(narrowed, ignored=_urls_of(foreign).difference(urls))
-    messages = (f"{one.url} belongs to another cluster than {', '.join(urls)}" for one in foreign)
-    return replace(view, foreign_endpoints=tuple(messages))
+    return own, foreign
 
 
 async def _group_endpoints(client: Client) -> list[list[_Endpoint]]:
