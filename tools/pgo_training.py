@@ -10,7 +10,7 @@ import asyncio
 import logging
 import socket
 import tempfile
-from contextlib import AsyncExitStack
+from contextlib import AsyncExitStack, ExitStack
 from random import Random
 
 import uvloop
@@ -55,11 +55,16 @@ async def watch(client: Client, first: int) -> None:
                 return
 
 
-def configs(directory: str) -> list[Config]:
-    ports = [socket.create_server(("127.0.0.1", 0)) for _ in range(3)]
-    urls = {f"m{n}": f"http://127.0.0.1:{port.getsockname()[1]}" for n, port in enumerate(ports)}
-    for port in ports:
-        port.close()
+def reserve_port(stack: ExitStack) -> int:
+    """Return a port that a member can listen on, and that the kernel gives to no other socket."""
+    holder = stack.enter_context(socket.socket())
+    holder.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+    holder.bind(("127.0.0.1", 0))
+    return int(holder.getsockname()[1])
+
+
+def configs(directory: str, stack: ExitStack) -> list[Config]:
+    urls = {f"m{n}": f"http://127.0.0.1:{reserve_port(stack)}" for n in range(3)}
     return [
         Config(
             name=name,
@@ -97,8 +102,8 @@ async def train(members_configs: list[Config], *, is_restart: bool) -> None:
 
 def main() -> None:
     logging.disable(logging.WARNING)
-    with tempfile.TemporaryDirectory() as directory:
-        members_configs = configs(directory)
+    with tempfile.TemporaryDirectory() as directory, ExitStack() as stack:
+        members_configs = configs(directory, stack)
         uvloop.run(train(members_configs, is_restart=False))
         uvloop.run(train(members_configs, is_restart=True))
 
