@@ -1,10 +1,10 @@
-"""Waiting for a condition, up to a deadline."""
+"""Waiting for a condition, up to a deadline, or for the first of several coroutines."""
 
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Awaitable, Callable
-from typing import Final, TypeVar
+from collections.abc import Awaitable, Callable, Coroutine
+from typing import Any, Final, TypeVar
 
 from kvorum.clock import monotonic_s
 from kvorum.ops.errors import OperationError, ProgressCallback
@@ -41,3 +41,15 @@ async def poll_until(
             on_change(reported := seen)
         await asyncio.sleep(POLL_INTERVAL_S)
     return seen
+
+
+async def race(*work: Coroutine[Any, Any, T]) -> T:
+    """Return or raise the outcome of the first coroutine to finish; cancel and await the rest."""
+    tasks = [asyncio.create_task(coroutine) for coroutine in work]
+    try:
+        await asyncio.wait(tasks, return_when=asyncio.FIRST_COMPLETED)
+        return next(task for task in tasks if task.done()).result()
+    finally:
+        for task in tasks:
+            task.cancel()
+        await asyncio.gather(*tasks, return_exceptions=True)

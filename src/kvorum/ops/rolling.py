@@ -28,7 +28,7 @@ from kvorum.ops.errors import NotCheckedError, OperationError, RefusedError
 from kvorum.ops.invocation import Invocation
 from kvorum.ops.journal import Journal, open_journal
 from kvorum.ops.member_reads import read_revision
-from kvorum.ops.polling import WaitTimeoutError, poll_until
+from kvorum.ops.polling import WaitTimeoutError, poll_until, race
 from kvorum.ops.verify.baseline import (
     HASH_S_MAX,
     UNEXPLAINED,
@@ -47,6 +47,7 @@ DATA: Final = "data"
 DATA_LOSS: Final = "data-loss"
 """The checks' names for --skip-check. Skipping `data-loss` accepts a recorded loss."""
 TRANSFER_S_MAX: Final = 10.0
+REMOVAL_POLL_S: Final = 1.0
 _IN_STEP: Final = "in the step"
 
 T = TypeVar("T")
@@ -277,7 +278,24 @@ class RollingOperation:
         return [member for member in self.voters_of(view) if member.id not in self.outliers]
 
     async def _compare(self, view: ClusterView) -> Comparison:
-        return await compare_members(self.invocation.client, view, self._members(view), HASH_S_MAX)
+        members = self._members(view)
+        comparing = compare_members(self.invocation.client, view, members, HASH_S_MAX)
+        leaving = [member for member in members if member.id in self.leaving]
+        return await (race(comparing, self._wait_removed(leaving)) if leaving else comparing)
+
+    async def _wait_removed(self, members: Sequence[MemberView]) -> Comparison:
+        """Return a failed comparison once another run has removed one of the members.
+
+        A removed member exits, and a read would wait for it until its timeout, which is minutes.
+        This does not use `look`, whose `seen_revision` would overtake that of the comparison.
+        """
+        while True:
+            await asyncio.sleep(REMOVAL_POLL_S)
+            with suppress(WireError):
+                listed = await self.invocation.client.cluster.member_list()
+                ids = {member.ID for member in listed.members}
+                if ids and (removed := [one.label for one in members if one.id not in ids]):
+                    return Comparison(verdict=Verdict.unknown(f"{removed[0]} has been removed"))
 
     async def _compare_keys(
         self, view: ClusterView, before: ClusterBaseline, now: ClusterBaseline

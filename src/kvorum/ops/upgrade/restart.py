@@ -19,12 +19,11 @@ from functools import partial
 from typing import Final, NoReturn, TypeVar
 
 from kvorum.errors import ConfigError, WireError
-from kvorum.ops.backup.service.tasks import race
 from kvorum.ops.cluster_status import ClusterView, fetch_cluster_status
 from kvorum.ops.errors import OperationError
 from kvorum.ops.implementation import STOCK
 from kvorum.ops.journal import RestartEntry
-from kvorum.ops.polling import WaitTimeoutError, poll_until
+from kvorum.ops.polling import WaitTimeoutError, poll_until, race
 from kvorum.ops.quota import USAGE_MAX, disarm_nospace, read_quota, sizes_of
 from kvorum.ops.rolling import RollingOperation
 from kvorum.ops.upgrade.export import ATTEMPTS_MAX, Export

@@ -12,14 +12,16 @@ import pytest
 from kvorum.client import Client, ConnectDeadlineError
 from kvorum.client.calls.endpoint import MemberUrl
 from kvorum.errors import CompactedError
+from kvorum.ops import rolling as rolling_module
 from kvorum.ops.checks import Checks
 from kvorum.ops.cluster_status import fetch_cluster_status
 from kvorum.ops.errors import NotCheckedError, OperationError
 from kvorum.ops.http_probes import probe_member
 from kvorum.ops.invocation import Invocation
 from kvorum.ops.journal import Journal
+from kvorum.ops.members.execute import remove_member
 from kvorum.ops.rolling import RollingOperation
-from kvorum.ops.verify import key_digest
+from kvorum.ops.verify import comparison, key_digest
 from kvorum.ops.verify.baseline import (
     compare_keys,
     find_new_cluster,
@@ -31,7 +33,7 @@ from kvorum.ops.verify.comparison import compare_members, read_hash
 from kvorum.ops.verify.verdict import SAME, VerdictKind
 from tests.cluster import start_cluster, start_member
 from tests.seeds import seeds
-from tests.waiting import wait_until
+from tests.waiting import TIMEOUT_S, wait_until
 
 pytestmark = pytest.mark.integration
 KINDS = [
@@ -270,3 +272,38 @@ async def test_first_write_after_a_compaction_costs_no_second_read(monkeypatch, 
             else:
                 await step(client.maintenance.defragment)
                 assert len(reads) == 1
+
+
+@pytest.mark.parametrize("is_removed", [False, True], ids=["stays", "removed"])
+@pytest.mark.parametrize("read", ["read_revision", "read_hash", "read_inventory"])
+async def test_comparison_after_a_step_ends_early_only_if_the_leaving_member_is_removed(
+    monkeypatch, read, is_removed
+):
+    """The read of that member lasts for ever if it is removed, and otherwise for a few polls."""
+    monkeypatch.setattr(rolling_module, "REMOVAL_POLL_S", 0.01)
+    with start_cluster() as cluster:
+        cluster.move_leader(0)
+        async with Client(cluster.endpoints[:2]) as client, asyncio.timeout(2 * TIMEOUT_S):
+            view = await fetch_cluster_status(client)
+            (leaving,) = (one for one in view.members if one.name == cluster.members[2].name)
+            invocation = Invocation(client, None, Checks(pytest.fail, set()))
+            rolling = RollingOperation(
+                invocation, Journal(None), 60, lambda _: [], leaving={leaving.id}
+            )
+            await rolling.begin(view)
+            real, removals = getattr(comparison, read), []
+
+            async def slow(*args):
+                if any(getattr(one, "endpoint", one) == leaving.endpoint for one in args):
+                    if is_removed:
+                        removals.append(asyncio.create_task(remove_member(client, leaving.id)))
+                        await asyncio.Future()
+                    await asyncio.sleep(10 * rolling_module.REMOVAL_POLL_S)
+                return await real(*args)
+
+            async def act():
+                monkeypatch.setattr(comparison, read, slow)
+
+            await rolling.step(view, "promote", act)
+            await asyncio.gather(*removals)
+            assert len(rolling._compared) == (2 if is_removed else 3)

@@ -39,7 +39,6 @@ from kvorum.ops.backup.full.retention import Retention
 from kvorum.ops.backup.service.incremental import IncrementalOptions
 from kvorum.ops.backup.service.metrics import ServiceMetrics
 from kvorum.ops.backup.service.service import Service
-from kvorum.ops.backup.service.tasks import race
 from kvorum.ops.backup.stores.store import open_store, place_of
 from kvorum.ops.backup.workdir import work_directory
 from kvorum.ops.errors import OperationError
@@ -50,6 +49,7 @@ from kvorum.ops.pod.password import (
     read_password,
     wait_new_password,
 )
+from kvorum.ops.polling import race
 from kvorum.rules.schedule import Schedule
 
 HEALTHY_PERIODS: Final = 6

@@ -24,7 +24,8 @@ from kvorum.ops.backup.service.incremental import IncrementalOptions, Spool
 from kvorum.ops.backup.service.lease_ttls import LeaseTtls
 from kvorum.ops.backup.service.metrics import ServiceMetrics
 from kvorum.ops.backup.service.mirror import ChainMirror
-from kvorum.ops.backup.service.tasks import RetryDelay, race
+from kvorum.ops.backup.service.tasks import RetryDelay
+from kvorum.ops.polling import race
 
 OPEN_S_MAX: Final = 10.0
 """How long a full backup waits for the watch. Without quorum it is taken anyway."""

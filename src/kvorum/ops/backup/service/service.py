@@ -20,12 +20,13 @@ from kvorum.ops.backup.service.capture import DivergedError
 from kvorum.ops.backup.service.incremental import IncrementalOptions
 from kvorum.ops.backup.service.metrics import ServiceMetrics
 from kvorum.ops.backup.service.recording import Recording
-from kvorum.ops.backup.service.tasks import RetryDelay, race
+from kvorum.ops.backup.service.tasks import RetryDelay
 from kvorum.ops.backup.stores.errors import StoreError
 from kvorum.ops.backup.stores.fanout import to_daemon_thread, wait_until_idle
 from kvorum.ops.backup.stores.lock import StoreLock
 from kvorum.ops.backup.stores.store import Store
 from kvorum.ops.errors import RefusedError
+from kvorum.ops.polling import race
 from kvorum.rules.schedule import Schedule
 
 POLL_S: Final = 0.1
