@@ -54,6 +54,15 @@ def wait_stored(store: Path | str, revision: int) -> None:
     )
 
 
+def wait_recording(store: Path | str, history: History) -> None:
+    """Return when a new service has stored a segment.
+
+    Its full backup is visible before the service has verified it, and a stop then exits with 1.
+    """
+    wait_stored(store, history.newest + 100)
+    wait_stored(store, history.newest + 1)
+
+
 @pytest.mark.parametrize(("kinds", "kills"), KILLS)
 def test_backup_service_kills_lose_no_revision(
     kills: int, kinds: tuple[str, ...], tmp_path: Path
@@ -71,7 +80,7 @@ def test_backup_service_kills_lose_no_revision(
             with backup_service(
                 str(store), *flags, "--verify-interval=1s", log=tmp_path / "log"
             ) as service:
-                wait_stored(store, history.newest + 100)
+                wait_recording(store, history)
                 history.close()
                 service.send_signal(signal.SIGTERM)
                 assert service.wait(DEADLINE_S) == 0, (tmp_path / "log").read_text()
@@ -369,7 +378,7 @@ def test_backup_to_s3_has_one_service_and_survives_kill(
                 service.send_signal(number)
                 service.wait(DEADLINE_S)
             with backup_service(url, *flags, log=tmp_path / "log") as service:
-                wait_stored(url, history.newest + 100)
+                wait_recording(url, history)
                 history.close()
                 service.terminate()
                 assert service.wait(DEADLINE_S) == 0, (tmp_path / "log").read_text()
