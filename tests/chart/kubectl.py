@@ -2,6 +2,7 @@
 
 import json
 import os
+import subprocess
 import sys
 import time
 from pathlib import Path
@@ -10,9 +11,29 @@ from pathlib import Path
 PATIENCE = {"ETCDCTL_DIAL_TIMEOUT": "30s", "ETCDCTL_COMMAND_TIMEOUT": "30s"}
 
 
+def delete_pods(words):
+    """Wait by UID, as kubectl does since 1.36. Before, it can wait for a Pod's successor."""
+    kubectl = os.environ["REAL_KUBECTL"]
+    names = [word for word in words if not word.startswith("-")][2:]
+
+    def uids():
+        columns = "--output=custom-columns=:metadata.uid"
+        get = [kubectl, "get", "pod", *names, "--ignore-not-found", columns]
+        return set(subprocess.check_output(get).split())
+
+    old = uids()
+    if code := subprocess.call([kubectl, *words, "--wait=false"]):
+        sys.exit(code)
+    while old & uids():
+        time.sleep(0.05)
+
+
 def main(words):
     end = words.index("--") if "--" in words else len(words)
     verb, *names = (word for word in words[:end] if not word.startswith("-"))
+    if (verb, *names[:1]) == ("delete", "pod"):
+        delete_pods(words)
+        return
     if verb not in {"exec", "logs"}:
         os.execv(os.environ["REAL_KUBECTL"], ["kubectl", *words])
     pod = Path(os.environ["PODS"], *names)

@@ -97,9 +97,9 @@ def test_rolling_update_and_drain_fail_no_write_and_change_no_member(operator):
     operator.follow("Install")
     secrets = "kubectl get secrets etcd-ca etcd-member etcd-client --output=yaml | sha256sum"
     before, certificates, writes = voters(operator), operator.run(secrets), Writes(operator)
-    first = operator.pod("etcd-0")
+    old_pods = [operator.pod(f"etcd-{ordinal}") for ordinal in range(3)]  # any may lead by now
     operator.follow("Upgrade")
-    assert "leadership transfer finished" in first.log
+    assert any("leadership transfer finished" in pod.log for pod in old_pods)
     assert '"quota-backend-bytes":4294967296' in operator.pod("etcd-0").log
 
     def evict(name):
