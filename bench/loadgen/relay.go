@@ -10,8 +10,9 @@ import (
 	"net"
 	"os"
 	"sync/atomic"
-	"syscall"
 	"time"
+
+	"golang.org/x/sys/unix"
 )
 
 const (
@@ -93,15 +94,45 @@ func forward(from, to net.Conn, current *atomic.Pointer[link]) {
 			chunks <- chunk{bytes.Clone(buffer[:count]), time.Now().Add(current.Load().delay())}
 		}
 	}()
+	timer := newTimer()
+	defer timer.file.Close()
 	for next := range chunks {
-		// time.Sleep would be up to a millisecond late: an idle Go program waits in epoll_wait.
-		for left := time.Until(next.due); left > 0; left = time.Until(next.due) {
-			pause := syscall.NsecToTimespec(int64(left))
-			syscall.Nanosleep(&pause, nil)
-		}
+		timer.sleepUntil(next.due)
 		if _, err := to.Write(next.data); err != nil {
 			from.Close()
 		}
 	}
 	to.Close()
+}
+
+// A timer is a timerfd(2), for which a goroutine waits as it does for a socket.
+//
+// time.Sleep would be up to a millisecond late, because an idle Go program waits in epoll_wait.
+// nanosleep(2) would hold one of the scheduler's few processors, and so delay other connections.
+type timer struct {
+	fd   int
+	file *os.File
+}
+
+func newTimer() timer {
+	fd, err := unix.TimerfdCreate(unix.CLOCK_MONOTONIC, unix.TFD_NONBLOCK)
+	if err != nil {
+		panic(err)
+	}
+	return timer{fd, os.NewFile(uintptr(fd), "timerfd")}
+}
+
+func (t timer) sleepUntil(due time.Time) {
+	left := time.Until(due)
+	if left <= 0 {
+		return // a timer that is set to 0 never fires
+	}
+	setting := unix.ItimerSpec{Value: unix.NsecToTimespec(int64(left))}
+	if err := unix.TimerfdSettime(t.fd, 0, &setting, nil); err != nil {
+		panic(err)
+	}
+	var expirations [8]byte
+	if _, err := t.file.Read(expirations[:]); err != nil {
+		panic(err)
+	}
 }
