@@ -137,7 +137,10 @@ def test_scaling_from_1_to_3_to_5_to_3(operator):
 def test_scaling_to_1_away_from_the_leader_and_back_onto_old_claims(operator):
     operator.follow("Install")
     before, writes = voters(operator), Writes(operator)
-    operator.run(f"kubectl exec etcd-0 -- etcdctl move-leader {before['etcd-2']:x}")
+    domain = f"etcd-headless.{operator.namespace}.svc.cluster.local"
+    urls = ",".join(f"https://etcd-{ordinal}.{domain}:2379" for ordinal in range(3))  # any may lead
+    etcdctl = f"kubectl exec etcd-0 -- env ETCDCTL_ENDPOINTS={urls} etcdctl"
+    operator.run(f"{etcdctl} move-leader {before['etcd-2']:x}")
     scale(operator, 1)
     writes.assert_kept(1)
     scale(operator, 3)

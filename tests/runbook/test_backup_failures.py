@@ -115,7 +115,8 @@ def test_lost_history_is_a_recorded_gap_and_followed_by_a_full_backup(tmp_path: 
     with start_server() as server:
         flags = [f"--endpoints={server.target}", "--incremental-interval=1h"]
         with backup_service(str(store), *flags, log=tmp_path / "log") as service:
-            wait_until(lambda: backups_of(str(store)), "a full backup")
+            # The store lists the backup before the service has begun to continue it.
+            wait_until(lambda: "stored 000001" in (tmp_path / "log").read_text(), "a full backup")
             with Calls(server.target) as calls:
                 calls.put(b"stable", b"v")
                 calls.put(b"read", b"and not stored yet")

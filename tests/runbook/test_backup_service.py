@@ -57,7 +57,7 @@ def wait_stored(store: Path | str, revision: int) -> None:
 def wait_recording(store: Path | str, history: History) -> None:
     """Return when a new service has stored a segment.
 
-    Its full backup is visible before the service has verified it, and a stop then exits with 1.
+    The store lists its full backup before the service continues it, and a stop then exits with 1.
     """
     wait_stored(store, history.newest + 100)
     wait_stored(store, history.newest + 1)
