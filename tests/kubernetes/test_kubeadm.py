@@ -351,6 +351,7 @@ def reset(node: Node, first: Node) -> None:
     node.manifest.unlink()  # as the phase cleanup-node does
     node.close()
     shutil.rmtree(node.root / "var/lib/etcd")
+    wait_for_kubernetes(first.probe_etcd, "no leader")  # the removed member may have led
     assert node.address not in first.kvorum("migrate --local")  # which lists the members
 
 
