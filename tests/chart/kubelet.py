@@ -71,6 +71,8 @@ class Kubelet:
         """The `src` in the images of earlier releases, by version."""
         self.images: dict[str, Any] = {}
         """Real images, by name (tests/release/test_image.py). If there are any, no other runs."""
+        self.readiness_gate = lambda: True
+        """A container that has started is not ready until this holds."""
         self.errors: list[BaseException] = []
         self.numbers = itertools.count(2)
         self._is_stopping = False
@@ -331,6 +333,8 @@ class Pod:
 
         kill_unless_deleted(next(self._verdicts("startupProbe", process), True))
         self._kubelet.in_thread(watch_liveness)
+        while process.poll() is None and not self._kubelet.readiness_gate():
+            time.sleep(0.1)
         for is_ready, _ in itertools.groupby(self._verdicts("readinessProbe", process)):
             self._report("Running", is_ready=is_ready)
 

@@ -103,6 +103,12 @@ def wait_until_whole(operator, replicas=3):
     operator.run(ROLLOUT)
 
 
+def are_connected(operator):
+    """Return whether each of the three members has both of its peers' streams."""
+    logs = [operator.pod(f"etcd-{ordinal}").log for ordinal in range(3)]
+    return all(log.count("became active") - log.count("became inactive") == 2 for log in logs)
+
+
 def scale(operator, replicas):
     operator.run(f"{UPGRADE} --set replicaCount={replicas}")
     wait_until_whole(operator, replicas)

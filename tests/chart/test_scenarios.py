@@ -20,6 +20,7 @@ from tests.chart.steps import (
     ROLLOUT,
     UPGRADE,
     Writes,
+    are_connected,
     assert_no_forced_restart,
     back_up,
     changed,
@@ -93,11 +94,14 @@ def test_each_volume_lost_in_turn_is_replaced(operator):
 
 
 @pytest.mark.extended
-def test_rolling_update_and_drain_fail_no_write_and_change_no_member(operator):
+def test_rolling_update_and_drain_fail_no_write_and_change_no_member(operator, monkeypatch):
     operator.follow("Install")
     secrets = "kubectl get secrets etcd-ca etcd-member etcd-client --output=yaml | sha256sum"
     before, certificates, writes = voters(operator), operator.run(secrets), Writes(operator)
-    old_pods = [operator.pod(f"etcd-{ordinal}") for ordinal in range(3)]  # any may lead by now
+    # DNS lags behind a Pod's new address. A leader that has not reached either of the new Pods yet
+    # cannot transfer the leadership, and the election may fail a write (docs/helm.md, "Upgrade").
+    monkeypatch.setattr(operator.kubelet, "readiness_gate", lambda: are_connected(operator))
+    old_pods = [operator.pod(f"etcd-{ordinal}") for ordinal in range(3)]
     operator.follow("Upgrade")
     assert any("leadership transfer finished" in pod.log for pod in old_pods)
     assert '"quota-backend-bytes":4294967296' in operator.pod("etcd-0").log
