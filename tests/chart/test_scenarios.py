@@ -101,6 +101,7 @@ def test_rolling_update_and_drain_fail_no_write_and_change_no_member(operator, m
     # DNS lags behind a Pod's new address. A leader that has not reached either of the new Pods yet
     # cannot transfer the leadership, and the election may fail a write (docs/helm.md, "Upgrade").
     monkeypatch.setattr(operator.kubelet, "readiness_gate", lambda: are_connected(operator))
+    operator.wait(lambda: are_connected(operator))
     old_pods = [operator.pod(f"etcd-{ordinal}") for ordinal in range(3)]
     operator.follow("Upgrade")
     assert any("leadership transfer finished" in pod.log for pod in old_pods)
@@ -144,6 +145,7 @@ def test_scaling_to_1_away_from_the_leader_and_back_onto_old_claims(operator):
     domain = f"etcd-headless.{operator.namespace}.svc.cluster.local"
     urls = ",".join(f"https://etcd-{ordinal}.{domain}:2379" for ordinal in range(3))  # any may lead
     etcdctl = f"kubectl exec etcd-0 -- env ETCDCTL_ENDPOINTS={urls} etcdctl"
+    operator.wait(lambda: are_connected(operator))
     operator.run(f"{etcdctl} move-leader {before['etcd-2']:x}")
     scale(operator, 1)
     writes.assert_kept(1)
