@@ -25,7 +25,7 @@ spec:
             operator: Exists
           containers:
           - name: kvorum-backup
-            image: localhost/kvorum/etcd:3.6.16-0.8.0
+            image: localhost/kvorum/etcd:3.6.16-0.9.0
             imagePullPolicy: IfNotPresent
             command:
             - kvorum

@@ -2,13 +2,18 @@ from __future__ import annotations
 
 import pytest
 
-from tests.compat.releases import RELEASES, Release
+from tests.compat.releases import LAST_RELEASE, RELEASES, Release
 from tests.interop.params import extended
 
 # Between them, these two write every version of each format, except of the journal.
-PARAMS = [one if one in (RELEASES[1], RELEASES[-1]) else extended(one) for one in RELEASES]
+PARAMS = [one if one in (RELEASES[1], LAST_RELEASE) else extended(one) for one in RELEASES]
 
 
 @pytest.fixture(scope="session", params=PARAMS, ids=lambda release: release.commit[:7])
 def release(request: pytest.FixtureRequest) -> Release:
     return request.param.extract()
+
+
+@pytest.fixture(scope="session")
+def last_release() -> Release:
+    return LAST_RELEASE.extract()

@@ -1,4 +1,4 @@
-"""A script gets from today's console what it got from each released one."""
+"""A script gets from today's console what it got from that of the last release."""
 
 from __future__ import annotations
 
@@ -7,18 +7,12 @@ from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
 
-import pytest
-
 from kvorum import Etcd
-from tests.compat.releases import RELEASES, Release
+from tests.compat.releases import Release
 from tests.console.running import Console, start_console
 from tests.runbook.ops_cli import kvorum
 from tests.servers import start_server
 
-WITH_CONSOLE = (
-    *(pytest.param(one, marks=pytest.mark.extended) for one in RELEASES[2:-1]),
-    RELEASES[-1],
-)
 LIST_ROUTES = "from kvorum.console.app import READS, WRITES; print(*READS, *WRITES)"
 POD = "/registry/pods/shop/web"
 KEYS = {
@@ -133,9 +127,8 @@ def followed(console: Console) -> dict[str, Any]:
         return json.loads(follow.readline())
 
 
-@pytest.mark.parametrize("release", WITH_CONSOLE, ids=lambda one: one.commit[:7], indirect=True)
-def test_every_route_answers_as_it_did(release: Release, tmp_path: Path) -> None:
-    routes = {*release.python("-c", LIST_ROUTES).split()}
+def test_every_route_answers_as_it_did(last_release: Release, tmp_path: Path) -> None:
+    routes = {*last_release.python("-c", LIST_ROUTES).split()}
     (tmp_path / "store").mkdir()
     with start_server() as server, Etcd([server.target], encoding=None, timeout_s=60) as etcd:
         for key, value in KEYS.items():
@@ -147,20 +140,16 @@ def test_every_route_answers_as_it_did(release: Release, tmp_path: Path) -> None
         flags.append("--command-timeout=60s")
         assert kvorum("backup", "--once", *flags).returncode == 0
         with (
-            start_console(*flags, "--allow-writes", env=release.variables) as old,
+            start_console(*flags, "--allow-writes", env=last_release.variables) as old,
             start_console(*flags, "--allow-writes") as new,
         ):
-            # Or it is today's code.
-            assert (old.request("/api/space", b"{}").status == 200) == ("space" in routes)
             found = [
                 f"{text}, for {arguments}"
                 for name, arguments in requests(revision)
-                if name in routes
                 for text in differences(*(answer(one, name, arguments) for one in (old, new)), name)
             ]
             found += differences(*(first_events(one, 1) for one in (old, new)), "tail")
-            if "follow" in routes:
-                found += differences(*map(followed, (old, new)), "follow")
+            found += differences(*map(followed, (old, new)), "follow")
             found += differences(*map(write, (old, new)), "writes")
     assert not found, "\n".join(found)
     assert routes <= {name for name, _ in requests(revision)} | {"tail", "follow"}

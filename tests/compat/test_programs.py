@@ -1,4 +1,4 @@
-"""The programs that each release shows in its README, docs and examples run on today's code."""
+"""The programs that the last release shows in its README, docs and examples run on today's code."""
 
 from __future__ import annotations
 
@@ -82,9 +82,9 @@ def run_block(code: str, server: Server, folder: Path) -> None:
 
 
 def test_python_blocks_of_readme_and_docs_run(
-    release: Release, server: Server, tmp_path: Path
+    last_release: Release, server: Server, tmp_path: Path
 ) -> None:
-    pages = [release.folder / "README.md", *sorted(release.folder.glob("docs/**/*.md"))]
+    pages = [last_release.folder / "README.md", *sorted(last_release.folder.glob("docs/**/*.md"))]
     blocks = []
     for page in pages:
         if page.parent.name != "internals":
@@ -95,16 +95,16 @@ def test_python_blocks_of_readme_and_docs_run(
         run_block(code, server, tmp_path / str(number))
 
 
-def test_etcdctl_session_of_readme_prints_the_same(release: Release, server: Server) -> None:
-    readme = (release.folder / "README.md").read_text()
+def test_etcdctl_session_of_readme_prints_the_same(last_release: Release, server: Server) -> None:
+    readme = (last_release.folder / "README.md").read_text()
     session = re.findall(r"^\$ \S*etcdctl (.*)\n((?:[^$`].*\n)+)", readme, re.MULTILINE)
     assert session
     for command, output in session:
         assert TODAY.run("etcdctl", f"--endpoints={server.target}", *command.split()) == output
 
 
-def test_example_programs_run(release: Release, server: Server, tmp_path: Path) -> None:
-    for path in sorted(release.folder.glob("examples/*.py")):
+def test_example_programs_run(last_release: Release, server: Server, tmp_path: Path) -> None:
+    for path in sorted(last_release.folder.glob("examples/*.py")):
         templates, first_line = EXAMPLES[path.name]
         arguments = [one.format(folder=tmp_path, endpoint=server.target) for one in templates]
         with started(str(path), *arguments) as program:

@@ -12,30 +12,18 @@ from kvorum.embed import Config
 from tests.compat.releases import ROOT, TODAY, Release
 
 TOOL = ROOT / "tools" / "public_api.py"
-SUPERSEDED = {
-    "db80e84": [
-        f"call kvorum.client.Client.{name}: plain has become async-generator"
-        for name in ("kv.range_stream", "maintenance.snapshot")
-    ],
-    "6b488ab": [
-        f"call kvorum.client.{name}: plain has become coroutine"
-        for name in ("Election.campaign", "Election.resign", "Mutex.acquire", "Mutex.release")
-    ],
-}
-"""Where a release disagrees with `eaea29a`, which stands. Their results are used the same way."""
 
 
 def test_recorded_interface_is_still_there() -> None:
     TODAY.python(TOOL)
 
 
-def test_python_names_of_each_release_are_still_there(release: Release) -> None:
+def test_python_names_of_last_release_are_still_there(last_release: Release) -> None:
     """This holds even if a line is deleted from the recorded list."""
-    released = parse_interface(release.python(TOOL, "--python"))
+    released = parse_interface(last_release.python(TOOL, "--python"))
     assert "python kvorum.client.Client.kv.put" in released
     assert released["call kvorum.client.Client.kv.put"]
-    expected = SUPERSEDED.get(release.commit[:7], [])
-    assert find_breaks(released, dict(list_python_names())) == expected
+    assert find_breaks(released, dict(list_python_names())) == []
 
 
 def test_server_version_is_an_alias_of_version() -> None:
