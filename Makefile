@@ -193,10 +193,7 @@ wheel: $(VENV)/.dev  ## build two wheels into dist/: pure Python, and compiled f
 	$(COMPILE)
 
 PACK = $(TOOLCHAIN)/bin/python tools/bundle.py $(BUNDLE)/wheel/*.whl dist
-# Scripts that were written for 0.4.0 check FILE.sha256. Only SHA256SUMS is published.
-SUMS = cd dist && rm -f kvorum*-$(VERSION)[.-]*.sha256 && \
-	sha256sum kvorum*-$(VERSION)[.-]* > SHA256SUMS && \
-	awk '/-linux-|\.oci\./ { print > ($$2 ".sha256") }' SHA256SUMS
+SUMS = cd dist && sha256sum kvorum*-$(VERSION)[.-]* > SHA256SUMS
 
 bundle: $(BUNDLE)/wheel  ## build the archive into dist/ (needs micromamba; more extras: EXTRAS=tracing)
 	$(PACK) $(EXTRAS)

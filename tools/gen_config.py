@@ -63,7 +63,7 @@ def _old_names() -> str:
         + " |\n"
         for flag in names
     )
-    return f"## Flag aliases\n\n| Old name | Current name |\n| --- | --- |\n{rows}"
+    return f"## etcd's older flag names\n\n| Old name | Current name |\n| --- | --- |\n{rows}"
 
 
 def _retired() -> str:

@@ -188,7 +188,7 @@ def publish(directory: Path, registry: Registry, layout: Layout, *, dry_run: boo
     chart = directory / f"kvorum-{VERSION}.tgz"
     package_chart(registry, [*indexes], chart)
     paths = directory.glob(f"kvorum*-{VERSION}[.-]*")
-    files = {path.name: sha256(path.read_bytes()) for path in paths if path.suffix != ".sha256"}
+    files = {path.name: sha256(path.read_bytes()) for path in paths}
     images = {f"{registry.images}:{tag}": digest for tag, digest in indexes.items()}
     write_checksums(directory / "SHA256SUMS", files)
     write_checksums(directory / "IMAGES", images)

@@ -94,7 +94,7 @@ jobs:
           helm registry login ghcr.io --username "$GITHUB_ACTOR" --password-stdin <<< "$TOKEN"
           python3 tools/publish.py ${IS_REHEARSAL:+--dry-run} dist "ghcr.io/$GITHUB_REPOSITORY_OWNER"
           cat dist/SHA256SUMS dist/IMAGES > subjects.txt
-          rm dist/IMAGES dist/*.sha256
+          rm dist/IMAGES
       # A private repository has attestations only on GitHub Enterprise Cloud.
       - id: attest
         if: github.event_name == 'push' && !github.event.repository.private

@@ -254,7 +254,7 @@ def test_copy_of_the_namespace_waits_and_then_runs_on_its_own(operator):
 @pytest.mark.extended
 @with_default_values
 @pytest.mark.parametrize("alias", [None, "", "main"], ids=["release", "subchart", "alias"])
-def test_upgrade_from_0_4_0_and_rollback_keep_the_cluster(operator, old_release, alias):
+def test_upgrade_from_0_4_0_keeps_the_cluster(operator, old_release, alias):
     compileall.compile_dir(old_release / "src", quiet=1)
     operator.kubelet.sources["0.4.0"] = old_release / "src"
     old, new = old_release / "deploy/chart", operator.home / "deploy/chart"
@@ -263,19 +263,16 @@ def test_upgrade_from_0_4_0_and_rollback_keep_the_cluster(operator, old_release,
         new = write_parent_chart(operator.home / "new", new, alias)
     operator.run(f"helm install etcd {old} && {ROLLOUT}")
     before, writes = voters(operator), Writes(operator)
-    for command in (f"upgrade etcd {new}", "rollback etcd"):
-        operator.run(f"helm {command} && {ROLLOUT}")
-        wait_until_whole(operator)
-        version = operator.run("kubectl exec etcd-0 -- kvorum --version")
-        assert ("0.4.0" in version) == command.startswith("rollback")
-        writes.assert_kept()
-        assert voters(operator) == before
+    operator.run(f"helm upgrade etcd {new} && {ROLLOUT}")
+    wait_until_whole(operator)
+    assert __version__ in operator.run("kubectl exec etcd-0 -- kvorum --version")
+    writes.assert_kept()
+    assert voters(operator) == before
     assert_no_forced_restart(operator)
 
 
 @pytest.mark.extended
-@pytest.mark.parametrize("way", ["rollback", "other_image"])
-def test_upgrade_from_0_5_0_and_back_keeps_the_cluster(operator, release_0_5_0, way):
+def test_upgrade_from_0_5_0_keeps_the_cluster(operator, release_0_5_0):
     compileall.compile_dir(release_0_5_0 / "src", quiet=1)
     operator.kubelet.sources["0.5.0"] = release_0_5_0 / "src"
     old = release_0_5_0 / "deploy/chart"
@@ -285,22 +282,11 @@ def test_upgrade_from_0_5_0_and_back_keeps_the_cluster(operator, release_0_5_0, 
     create_backup_claim(operator)
     operator.run(f"helm install etcd {old} {values} && {ROLLOUT}")
     before, writes = voters(operator), Writes(operator)
-    ways = {
-        "rollback": [
-            (f"upgrade etcd deploy/chart {values}", __version__),
-            ("rollback etcd", "0.5.0"),
-        ],
-        "other_image": [
-            (f"upgrade etcd deploy/chart {values},image.tag=3.6.16-0.5.0", "0.5.0"),
-            (f"upgrade etcd {old} {values},image.tag=3.6.16-{__version__}", __version__),
-        ],
-    }
-    for command, version in ways[way]:
-        operator.run(f"helm {command} && {ROLLOUT} && {BACKUP_ROLLOUT}")
-        wait_until_whole(operator)
-        assert version in operator.run("kubectl exec etcd-0 -- kvorum --version")
-        writes.assert_kept()
-        assert voters(operator) == before
+    operator.run(f"helm upgrade etcd deploy/chart {values} && {ROLLOUT} && {BACKUP_ROLLOUT}")
+    wait_until_whole(operator)
+    assert __version__ in operator.run("kubectl exec etcd-0 -- kvorum --version")
+    writes.assert_kept()
+    assert voters(operator) == before
     assert not [pod.name for pod in operator.pods if pod.restarts]
     # The chart of 0.5.0 gives its backup Pod less time than the service may need to stop.
     killed = [pod for pod in operator.pods if pod.was_killed]

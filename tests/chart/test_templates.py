@@ -117,7 +117,6 @@ def test_credentials_are_in_no_command_line_and_not_in_the_member_s_environment(
     assert "a=b" not in repr(backup["args"])
     assert {"name": "ETCDCTL_USER", "value": "root:a=b"} in backup["env"]
     assert "envFrom" not in repr(pods["StatefulSet"])
-    assert "envFrom" in repr(pod_template(f"--set={EVERYTHING},image.tag=3.6.16-0.4.0"))
 
 
 def test_backup_pod_names_its_account_in_both_fields():

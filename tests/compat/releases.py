@@ -44,6 +44,12 @@ class Release:
         """The environment variables that make Python import this release."""
         return {} if self.folder == ROOT else {"PYTHONPATH": str(self.folder / "src")}
 
+    def flag(self, name: str, value: object) -> str:
+        """Return a flag of `kvorum` as this release spells it."""
+        if self.commit in (release.commit for release in RELEASES[:2]):
+            name = {"dir": "folder", "incremental-interval": "changes-period"}.get(name, name)
+        return f"--{name}={value}"
+
     def python(self, *arguments: str | Path, cwd: Path | None = None) -> str:
         """Run Python with this release on its path, and return the output."""
         done = run_python(*arguments, cwd=cwd, env=self.variables)

@@ -42,7 +42,8 @@ def test_client_and_backup_service_catch_up(release: Release, tmp_path: Path) ->
         assert len(output.splitlines()) > 10
         if not release.has_backup_store:
             return
-        flags = [f"--endpoints={server.target}", f"--store={store}", "--changes-period=200ms"]
+        flags = [f"--endpoints={server.target}", f"--store={store}"]
+        flags.append(release.flag("incremental-interval", "200ms"))
         flags.append(f"--listen-status-url=http://127.0.0.1:{port}")
         with kvorum_service(release, "backup", *flags) as service:
             wait_while_running(lambda: covered_revision(port) == last, service)

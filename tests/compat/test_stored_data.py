@@ -165,7 +165,8 @@ def write_backup_store(endpoint: str, release: Release, store: Path) -> None:
     """Store a full backup, and incremental backups after it."""
     store.mkdir()
     port = free_port()
-    flags = [f"--endpoints={endpoint}", f"--user=root:{PASSWORD}", "--changes-period=200ms"]
+    flags = [f"--endpoints={endpoint}", f"--user=root:{PASSWORD}"]
+    flags.append(release.flag("incremental-interval", "200ms"))
     flags += [f"--store={store}", f"--listen-status-url=http://127.0.0.1:{port}"]
     with kvorum_service(release, "backup", *flags) as service:
         wait_while_running(lambda: covered_revision(port), service)
@@ -420,12 +421,12 @@ def local_cluster(release: Release, ports: list[int], *flags: str) -> Iterator[l
 
 def test_local_cluster_folder_opens_whole(release: Release, tmp_path: Path) -> None:
     ports = [free_port() for _ in range(3)]
-    folder = f"--folder={tmp_path}"
+    folder = release.flag("dir", tmp_path)
     client_ports = f"--client-ports={','.join(map(str, ports))}"
     peer_ports = f"--peer-ports={','.join(str(free_port()) for _ in ports)}"
     with local_cluster(release, ports, folder, client_ports, peer_ports) as endpoints:
         asyncio.run(write_first(endpoints[0], release, 100))
         asyncio.run(write_history(endpoints[0], release, b"first"))
         expected = contents_at(endpoints[0], release)
-    with local_cluster(TODAY, ports, folder) as endpoints:
+    with local_cluster(TODAY, ports, f"--dir={tmp_path}") as endpoints:
         assert [contents_at(endpoint, release) for endpoint in endpoints] == [expected] * 3

@@ -51,7 +51,7 @@ pytestmark = [
 
 def give_back(server: Server, version: str) -> None:
     target = parse_target_version(version, lowest=V3_4)
-    migrate(server.data_dir, target_version=target, format="stock", log=NO_LOG)
+    migrate(server.data_dir, target_version=target, format="etcd", log=NO_LOG)
 
 
 @pytest.mark.parametrize(
@@ -113,7 +113,7 @@ def test_adoption_with_emulated_version_keeps_cluster_version(version: str, emul
         server.kill9()
         start(server)
         server.terminate()
-        migrate(server.data_dir, format="stock", log=NO_LOG)
+        migrate(server.data_dir, format="etcd", log=NO_LOG)
         run_as(server, f"stock{emulated}")
         assert state_of(server) == ours
 
@@ -185,7 +185,7 @@ def test_adoption_keeps_cluster_membership() -> None:
 
         for server in (first, second):
             check_adopted(server.data_dir, expected, removed)
-            migrate(server.data_dir, format="stock", log=NO_LOG)
+            migrate(server.data_dir, format="etcd", log=NO_LOG)
             server.start()
         cluster.wait_healthy(0, 1)
         found = state_of(second)

@@ -25,7 +25,6 @@ SETTINGS = [
     flag
     for flag in FLAGS.values()
     if flag.section is not Section.KVORUM
-    and flag.current_name != "frontend-workers"
     and flag.kind is not Kind.URLS  # an empty one is port 2379 or 2380, which is not ours to use
 ]
 ONE_OF_EACH_KIND = list({flag.kind: flag for flag in SETTINGS}.values())

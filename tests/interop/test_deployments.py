@@ -26,7 +26,7 @@ def etcdctl(server: Server, *words: str) -> str:
 
 
 def test_title_starts_with_etcd_and_the_command_line_stays_known() -> None:
-    flags = ["--initial-cluster-token=a b", "--front-processes=1", "--log-format", ""]
+    flags = ["--initial-cluster-token=a b", "--log-format", ""]
     script = str(Path(sys.executable).with_name("etcd"))
     with start_server(script, extra_flags=flags, env={"KEPT": "c d"}) as server:
         process = Process(Path(f"/proc/{server.pid}"))
@@ -77,7 +77,7 @@ def test_wal_dir_that_is_a_link_stays_one_through_export_and_adoption(tmp_path: 
     (disk / "lost+found" / "#12").write_text("kept")
     link.symlink_to(disk)
     kinds = [
-        ("kvorum", ["--leave-format=etcd"]),
+        ("kvorum", ["--format-on-stop=etcd"]),
         (str(require_stock("3.6").etcd), []),
         ("kvorum", []),
     ]

@@ -1,6 +1,6 @@
 """Data directories that a stopped member of ours leaves to stock etcd.
 
-A member that is stopped while a downgrade is under way does so, and with `--leave-format=etcd` it
+A member that is stopped while a downgrade is under way does so, and with `--format-on-stop=etcd` it
 does so at every stop. Clusters under writes are in `tests/runbook/test_downgrade.py`.
 """
 
@@ -53,8 +53,8 @@ def test_shutdown_during_downgrade_exports_for_stock_35() -> None:
         server.restart()
 
 
-def test_leave_format_etcd_exports_for_stock_36() -> None:
-    with start_server(extra_flags=["--leave-format=etcd"]) as server:
+def test_format_on_stop_etcd_exports_for_stock_36() -> None:
+    with start_server(extra_flags=["--format-on-stop=etcd"]) as server:
         write(server, "kvorum", 40)
         before = state_of(server)
         assert server.process is not None
@@ -63,7 +63,7 @@ def test_leave_format_etcd_exports_for_stock_36() -> None:
         run_as(server, "stock3.6")
         assert seen(state_of(server)) == seen(before)
         server.terminate()
-        run_as(server, "kvorum", "--leave-format=etcd")
+        run_as(server, "kvorum", "--format-on-stop=etcd")
         assert seen(state_of(server)) == seen(before)
         server.kill9()
         assert not is_stocks(server)

@@ -43,7 +43,6 @@ def test_archive_is_small_and_has_its_checksum():
     assert archive.stat().st_size <= 60e6
     line = subprocess.check_output(["sha256sum", archive.name], cwd=archive.parent, text=True)
     assert line in archive.with_name("SHA256SUMS").read_text()
-    assert line == archive.with_name(f"{archive.name}.sha256").read_text()
 
 
 def test_elf_files_need_glibc_2_28_at_most_and_no_path_of_the_build(unpacked):

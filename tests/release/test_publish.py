@@ -60,7 +60,6 @@ def fill_dist(dist):
     for minor in MINORS:
         image, name = require_image(minor), release_image_name(SERVER_VERSIONS[minor])
         (dist / image.name).symlink_to(image)
-        (dist / f"{image.name}.sha256").touch()  # not published, so SHA256SUMS must not list it
         other = dist / f"kvorum-{__version__}-etcd{minor}-s390x.oci.tar"
         run(*buildah, "commit", empty, f"oci-archive:{other}:{name}")
 

@@ -234,7 +234,7 @@ def change_program(cluster: Cluster, index: int, kind: str) -> None:
         etcdutl_output(
             "migrate",
             f"--data-dir={member.data_dir}",
-            "--format=stock",
+            "--format=etcd",
             f"--target-version={kind.removeprefix('stock')}",
         )
     member.command, own_flags = command_of(kind)

@@ -36,7 +36,7 @@ from kvorum.datadir.migrate import migrate
 from kvorum.logs.logger import NO_LOG
 sys.stdout.write("ready\\n")
 sys.stdout.flush()
-migrate(Path(sys.argv[1]), format="stock", log=NO_LOG)
+migrate(Path(sys.argv[1]), format="etcd", log=NO_LOG)
 """
 
 pytestmark = [
@@ -139,7 +139,7 @@ def test_export_to_stock_survives_kill_9(stock_dir: Path, tmp_path: Path) -> Non
 @pytest.mark.extended
 def test_export_at_shutdown_survives_kill_9(stock_dir: Path, tmp_path: Path) -> None:
     """What systemd does to a member whose stop takes too long."""
-    flags = ["--emulated-version=3.5", "--leave-format=etcd"]
+    flags = ["--emulated-version=3.5", "--format-on-stop=etcd"]
     outcomes = {"stock's": 0, "ours": 0}
     with start_server(data_dir=copied(stock_dir, tmp_path), extra_flags=flags) as server:
         expected = everything(state_of(server))

@@ -56,7 +56,7 @@ def list_everything(target: str) -> None:
 
 
 def held_bytes(cluster: Cluster, index: int) -> float:
-    return cluster.members[index].metric("kvorum_long_reads_held_bytes")
+    return cluster.members[index].metric("kvorum_long_reads_buffered_bytes")
 
 
 @pytest.mark.extended

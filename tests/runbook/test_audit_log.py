@@ -158,10 +158,9 @@ def test_audit_truncates_huge_unauthenticated_requests(tmp_path: Path) -> None:
         assert path.stat().st_size + server.log_path.stat().st_size < 100_000
 
 
-@pytest.mark.parametrize("flags", [[], ["--front-processes=1"]], ids=["plain", "frontend worker"])
-def test_audit_names_the_user_whose_call_ends_their_own_token(tmp_path: Path, flags) -> None:
+def test_audit_names_the_user_whose_call_ends_their_own_token(tmp_path: Path) -> None:
     path = tmp_path / "audit.log"
-    with start_server(extra_flags=[f"--audit-log={path}", "--bcrypt-cost=4", *flags]) as server:
+    with start_server(extra_flags=[f"--audit-log={path}", "--bcrypt-cost=4"]) as server:
         with Connection(server) as member:
             member.enable_auth({})
             member.call("UserChangePassword", member.login("root"), name="root", password="pw")

@@ -154,8 +154,7 @@ def test_backup_and_restore_dry_runs_change_nothing(tmp_path: Path) -> None:
         assert "would store an incremental segment every 5 s" in preview.stdout
         assert "not checked: locking, writing" in preview.stderr
     told = answer_of("restore", store, f"--data-dir={data_dir}", "--dry-run")
-    planned = {"would_create": [data_dir], "would_make": [data_dir]}
-    assert told == {"from": name, "revision": 1, **planned, "steps": []}
+    assert told == {"from": name, "revision": 1, "would_create": [data_dir], "steps": []}
     assert set(tmp_path.rglob("*")) == before
 
 

@@ -244,7 +244,7 @@ def test_B10_kvorum_snapshot_restores_stock_cluster(snapshot: Path, tmp_path: Pa
     """Ours restores each member, gives it back to stock's format, and stock's cluster starts."""
     with contextlib.closing(restored_cluster(snapshot, tmp_path, "stock3.5")) as new:
         for member in new.members:
-            words = ("migrate", "--data-dir", str(member.data_dir), "--format", "stock")
+            words = ("migrate", "--data-dir", str(member.data_dir), "--format", "etcd")
             done = etcdutl(*words, "--target-version", "3.5", "--force", cwd=tmp_path)
             assert done.returncode == 0, done.stderr
         new.start()

@@ -83,9 +83,9 @@ def test_defrag_auto_disalarm_allows_writes_again() -> None:
         at = f"--endpoints={cluster.endpoints[0]}"
         flags = ("--cluster", "--compaction=false", "--auto-disalarm")
         kept = answer_of("defrag", at, *flags, code=FAILED)
-        assert (kept["alarms_disarmed"], kept["alarms_left"] > 0) == (0, True), "still full"
+        assert (kept["alarms_disarmed"], kept["alarms_remaining"] > 0) == (0, True), "still full"
         told = answer_of("defrag", at, "--cluster", env={"ETCD_DEFRAG_AUTO_DISALARM": "true"})
-        assert told["alarms_remaining"] == told["alarms_left"] == 0
+        assert told["alarms_remaining"] == 0
         assert not cluster.status(1).errors
         with Calls(cluster.targets[1]) as calls:
             calls.put(b"new", b"value")

@@ -26,9 +26,13 @@ from tests.runbook.test_corruption import damage
 from tests.servers import free_port
 
 
-def told(report: dict[str, Any], *weights: str) -> dict[str, str]:
-    """Text → cure of the findings of some weights."""
-    return {one["text"]: one["cure"] for one in report["findings"] if one["weight"] in weights}
+def told(report: dict[str, Any], *severities: str) -> dict[str, str]:
+    """Text → remediation of the findings of some severities."""
+    return {
+        one["text"]: one["remediation"]
+        for one in report["findings"]
+        if one["severity"] in severities
+    }
 
 
 @pytest.mark.parametrize(
@@ -47,14 +51,14 @@ def test_doctor_passes_healthy_cluster_and_reports_dead_members(kinds: Sequence[
         at = f"--endpoints={cluster.endpoints[0]}"
         report = answer_of("doctor", at)
         assert not told(report, "problem")
-        well = told(report, "well")
+        well = told(report, "ok")
         assert "3 of 3 voting members are healthy; quorum is 2" in well
         assert "keys, leases, users and roles are equal on 3 members" in well
         assert "the members' clocks agree" in well
         assert "m1 has no slow watchers" in well
         assert any(text.startswith("no key gets") for text in well)
-        assert any("WAL fsync p99" in text for text in told(report, "well", "warning"))
-        builds = [text for text in told(report, "well", "note") if "compiled" in text]
+        assert any("WAL fsync p99" in text for text in told(report, "ok", "warning"))
+        builds = [text for text in told(report, "ok", "note") if "compiled" in text]
         assert len(builds) == any(map(is_kvorum, kinds))
         assert all(text.startswith("pure Python") != IS_COMPILED for text in builds)
         cluster.kill(1)
@@ -125,7 +129,7 @@ def test_doctor_checks_data_dir_without_changing_it(kind: str, tmp_path: Path) -
         assert kvorum(*words).returncode == WRONG_USE, "its member runs"
         cluster.stop(0)
         before = {path: path.stat().st_mtime_ns for path in data_dir.rglob("*")}
-        assert f"HashKV is {hashed.hash} at revision 1" in told(answer_of(*words), "well")
+        assert f"HashKV is {hashed.hash} at revision 1" in told(answer_of(*words), "ok")
         assert {path: path.stat().st_mtime_ns for path in data_dir.rglob("*")} == before
         (log,) = data_dir.rglob("*.wal")
         with log.open("r+b") as file:

@@ -156,7 +156,7 @@ def test_keys_rollback_and_undelete_are_atomic_under_kill(
 def test_doctor_kill_leaves_cluster_healthy(kinds: list[str], tmp_path: Path) -> None:
     with under_load(kinds, tmp_path) as (cluster, _, begin):
         break_off(begin, "doctor", at(cluster))
-        assert answer_of("doctor", at(cluster))["counts"]["problem"] == 0
+        assert answer_of("doctor", at(cluster))["summary"]["problem"] == 0
 
 
 @each_kind

@@ -51,16 +51,16 @@ def test_keys_top_and_tree_find_largest_prefix(server: Server, calls: Calls) -> 
         calls.put(b"/top/busy/one", b"x" * 10_000)
     delete(calls, b"/top/small/1")
     at = f"--endpoints={server.target}"
-    told = answer_of("keys", "top", "/top/", at)["folders"]
-    assert [one["folder"] for one in told] == ["/top/busy/", "/top/small/"]
+    told = answer_of("keys", "top", "/top/", at)["prefixes"]
+    assert [one["prefix"] for one in told] == ["/top/busy/", "/top/small/"]
     assert answer_of("keys", "top", "/top/", at)["prefixes"] == told
     assert [one["prefix"] for one in told] == ["/top/busy/", "/top/small/"]
     assert (told[0]["keys"], told[0]["revisions"]) == (1, 70)
     assert told[0]["revisions_bytes"] > 700_000 > told[0]["bytes"] > 10_000
     assert (told[1]["keys"], told[1]["revisions"]) == (69, 71)
-    (tree,) = answer_of("keys", "tree", "/top/", at)["folders"]
-    assert (tree["folder"], tree["keys"]) == ("/top/", 70)
-    assert [one["folder"] for one in tree["folders"]] == ["busy/", "small/"]
+    (tree,) = answer_of("keys", "tree", "/top/", at)["prefixes"]
+    assert (tree["prefix"], tree["keys"]) == ("/top/", 70)
+    assert [one["prefix"] for one in tree["prefixes"]] == ["busy/", "small/"]
     (tree,) = answer_of("keys", "tree", "/top/", at)["prefixes"]
     assert [one["prefix"] for one in tree["prefixes"]] == ["busy/", "small/"]
     assert "/top/busy/" in kvorum("keys", "top", at).stdout
@@ -83,7 +83,7 @@ def test_keys_history_reaches_last_compaction(server: Server, calls: Calls) -> N
     ]
     calls.compact(told["versions"][2]["mod_revision"])
     told = answer_of("keys", "history", "past", at, "--limit=2")
-    assert ([decoded(one) for one in told["versions"]], told["left_out"]) == ([b"", b"again"], 1)
+    assert ([decoded(one) for one in told["versions"]], told["omitted"]) == ([b"", b"again"], 1)
     never = kvorum("keys", "history", "never", at)
     assert never.stdout.startswith("there was no key never since revision ")
     assert re.search(r"revisions before \d+ have been compacted", never.stderr)
@@ -147,8 +147,7 @@ def test_keys_undelete_restores_last_value(server: Server, calls: Calls) -> None
         b"/gone/kept": b"kept",
     }
     told = answer_of("keys", "undelete", "/gone/", "--prefix", at)
-    assert (told["created"], len(told["left_out"])) == (0, 1)
-    assert told["skipped"] == told["left_out"]
+    assert (told["created"], len(told["skipped"])) == (0, 1)
     refused = kvorum("keys", "undelete", "/gone/leased", at)
     assert (refused.returncode, "pass --without-lease" in refused.stderr) == (REFUSED, True)
     told = answer_of("keys", "undelete", "/gone/", "--prefix", "--without-lease", at)
@@ -196,6 +195,6 @@ def test_keys_busy_finds_hot_key(server: Server, calls: Calls) -> None:
             over.set()
         working.result()
     (key,) = told["keys"]
-    assert (key["name"], told["folders"][0]["name"]) == ("/busy/key", "/busy/")
+    assert (key["name"], told["prefixes"][0]["name"]) == ("/busy/key", "/busy/")
     assert key["writes"] > 1
     assert bool(key["reads"]) is bool(told["clients"]) is not told["writes_only"]

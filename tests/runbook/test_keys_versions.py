@@ -21,7 +21,7 @@ def test_keys_top_and_undelete_after_compaction(kind: str) -> None:
         calls.delete_call(DeleteRangeRequest(key=b"/a/key"))
         calls.put(b"/other", b"")
         endpoints = f"--endpoints={server.target}"
-        (folder,) = answer_of("keys", "top", "/a/", endpoints)["folders"]
+        (folder,) = answer_of("keys", "top", "/a/", endpoints)["prefixes"]
         assert folder["revisions"] == 4
         history = answer_of("keys", "history", "/a/key", endpoints)
         assert history["oldest_revision"] == revisions[5]

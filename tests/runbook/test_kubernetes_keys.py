@@ -117,8 +117,8 @@ def test_keys_kubernetes_groups_by_resource_and_diffs_fields() -> None:
         later = value(CONFIG).replace(b"b=2", b"b=3")
         calls.put(b"/registry/configmaps/default/settings", later)
 
-        told = answer_of("keys", "top", *at)["folders"]
-        assert {one["folder"]: one["keys"] for one in told} == {
+        told = answer_of("keys", "top", *at)["prefixes"]
+        assert {one["prefix"]: one["keys"] for one in told} == {
             "pods/default/": 3,
             "configmaps/default/": 1,
             "secrets/default/": 1,

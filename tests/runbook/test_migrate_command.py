@@ -64,7 +64,7 @@ def test_migrate_round_trip_keeps_version_and_writes(version):
         before = [one.args() for one in processes(cluster)]
         done = kvorum(*migrate(cluster, "--local", "--dry-run"), "--output=json")
         assert (done.returncode, "the preflight checks passed" in done.stderr) == (DONE, True)
-        assert sorted(json.loads(done.stdout)["here"]) == ["m1", "m2", "m3"]
+        assert sorted(json.loads(done.stdout)["local"]) == ["m1", "m2", "m3"]
         assert cluster.running() == [0, 1, 2]
         with Writer(cluster.endpoints) as writer:
             assert len(answer_of(*migrate(cluster, "--local"))["moved"]) == 3
@@ -227,7 +227,10 @@ def test_migrate_to_etcd_is_blocked_by_jwt_key_of_kvorum_only(method, text, tmp_
 @pytest.mark.parametrize("version", stock_versions("3.4", "3.5"))
 @pytest.mark.parametrize(
     ("flag", "text"),
-    [("--kvorum-nospace-cure", "unknown flags --kvorum-"), ("--max-learners=2", "-max-learners")],
+    [
+        ("--kvorum-nospace-auto-recovery", "unknown flags --kvorum-"),
+        ("--max-learners=2", "-max-learners"),
+    ],
 )
 def test_migrate_to_etcd_is_blocked_by_unknown_flag(version, flag, text):
     with local_cluster([f"kvorum{version}"]) as cluster:

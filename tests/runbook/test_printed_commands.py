@@ -150,7 +150,9 @@ def cures(endpoint: str, subject: str, *flags: str, code: int = FAILED) -> list[
     """The commands in the doctor's first cure on a subject."""
     at = f"--endpoints={endpoint}"
     findings = answer_of("doctor", at, "--sample-time=0", *flags, code=code)["findings"]
-    return quoted(next(f["cure"] for f in findings if f["subject"] == subject and f["cure"]))
+    return quoted(
+        next(f["remediation"] for f in findings if f["subject"] == subject and f["remediation"])
+    )
 
 
 def advice(at: str, subject: str, code: int = FAILED) -> list[str]:

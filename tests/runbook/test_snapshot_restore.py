@@ -105,7 +105,7 @@ def test_T3_etcdutl_restores_checks_defragments_and_migrates_with_no_server(
         ["defrag", "--data-dir=data"],
         ["migrate", "--data-dir=data", "--target-version=3.6"],
         ["migrate", "--data-dir=data", "--target-version=3.5"],
-        ["migrate", "--data-dir=data", "--format=stock"],
+        ["migrate", "--data-dir=data", "--format=etcd"],
         ["defrag", "--data-dir=data"],
         ["verify", "--data-dir=data"],
         ["migrate", "--data-dir=data", "--format=kvorum"],

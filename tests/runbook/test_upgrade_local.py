@@ -70,7 +70,7 @@ def test_local_upgrade_checks_all_processes_before_replacing_them() -> None:
         ):
             done = kvorum(*words, *flags)
             assert (done.returncode, told in done.stderr) == (WRONG_USE, True), done.stderr
-        here = answer_of(*words, "--local", program, "--dry-run")["here"]
+        here = answer_of(*words, "--local", program, "--dry-run")["local"]
         assert all(f"process {one.pid} " in here[one.name] for one in cluster.members)
         assert cluster.running() == [0, 1, 2]
         assert answer_of(*words, "--local", program)["problems"] == []
@@ -84,7 +84,7 @@ def test_local_upgrade_checks_all_processes_before_replacing_them() -> None:
 def test_local_upgrade_restarts_kvorum_with_the_new_emulated_version() -> None:
     with local_cluster(["kvorum3.5"]) as cluster:
         words, (member,) = [*upgrade(cluster, "3.6"), "--local"], cluster.members
-        assert f"process {member.pid} " in answer_of(*words, "--dry-run")["here"]["m1"]
+        assert f"process {member.pid} " in answer_of(*words, "--dry-run")["local"]["m1"]
         assert cluster.running() == [0]
         assert answer_of(*words)["problems"] == []
         assert cluster.status(0).version.startswith("3.6.")

@@ -219,7 +219,7 @@ def test_C5_secrets_never_appear_in_logs_or_debug_pages() -> None:
         told["the log"] = server.log_text()
         told |= dict(_inspected(server.data_dir))
     hidden = {*secrets, "fourth-secret", *(token.partition(".")[0] for token in (*tokens, root))}
-    assert "auth_user_add" in told["inspect log"]
+    assert "auth_user_add" in told["inspect wal"]
     assert "apply request took too long" in told["the log"]
     for where, text in told.items():
         assert [secret for secret in hidden if secret in text] == [], where
@@ -230,7 +230,7 @@ def _inspected(data_dir: Path) -> Iterator[tuple[str, str]]:
     """What `etcdutl inspect` shows of a data directory, in each form that shows contents."""
     database = data_dir / "member" / "snap" / "db"
     for name, arguments in {
-        "inspect log": ("log", "--decode", data_dir),
+        "inspect wal": ("wal", "--decode", data_dir),
         "inspect users": ("bucket", "--decode", database, "authUsers"),
     }.items():
         yield name, etcdutl_output("inspect", *arguments)

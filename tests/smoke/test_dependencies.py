@@ -37,7 +37,7 @@ def test_keys_gateway_and_data_files(tmp_path: Path) -> None:
         server.kill9()
         server.restart()
         assert etcdctl(server, "get", "a") == "a\n1\n"
-    assert "put" in TODAY.run("etcdutl", "inspect", "log", "--decode", tmp_path / "data")
+    assert "put" in TODAY.run("etcdutl", "inspect", "wal", "--decode", tmp_path / "data")
     TODAY.run("etcdutl", "snapshot", "status", tmp_path / "snapshot.db")
 
 

@@ -125,7 +125,7 @@ def test_tests_are_isolated(pytester: pytest.Pytester, monkeypatch: pytest.Monke
 
 
 def test_documented_examples_and_faults_pass_on_stock(pytester: pytest.Pytester) -> None:
-    binary = f"--etcd-binary={require_stock('3.6').etcd}"
+    binary = f"--kvorum-etcd-binary={require_stock('3.6').etcd}"
     run(pytester, PAGE + FAULTS, binary).assert_outcomes(passed=7)
     assert '"go-version":"go1' in (pytester.path / "runpytest-0/etcd0/m1.log").read_text()
 
@@ -146,7 +146,7 @@ def test_each_xdist_worker_has_its_own_member(pytester: pytest.Pytester) -> None
 
 def test_missing_binary_is_a_usage_error(pytester: pytest.Pytester) -> None:
     result = pytester.runpytest(
-        "-p", "kvorum.pytest_plugin", "-pno:asyncio", "--etcd-binary=./none"
+        "-p", "kvorum.pytest_plugin", "-pno:asyncio", "--kvorum-etcd-binary=./none"
     )
     assert result.ret == pytest.ExitCode.USAGE_ERROR
     result.stderr.fnmatch_lines(["*./none is not an executable*"])
@@ -155,21 +155,10 @@ def test_missing_binary_is_a_usage_error(pytester: pytest.Pytester) -> None:
 @pytest.mark.extended
 @pytest.mark.parametrize("version", ["kvorum", "3.4", "3.5", "3.6", "3.7"])
 def test_plugin_works_on_each_server(pytester: pytest.Pytester, version: str) -> None:
-    options = [] if version == "kvorum" else [f"--etcd-binary={require_stock(version).etcd}"]
+    options = [] if version == "kvorum" else [f"--kvorum-etcd-binary={require_stock(version).etcd}"]
     run(pytester, PAGE + FAULTS + RESTARTS, *options).assert_outcomes(passed=8)
 
 
-OWN_OPTION = """
-def pytest_addoption(parser):
-    {}.addoption("--etcd-binary", default="mine")
-    parser.addini("etcd_binary", "", default="ini")
-"""
-READS_OPTION = """
-def test_option(pytestconfig):
-    values = [pytestconfig.getoption(name) for name in ("--etcd-binary", "etcd_binary")]
-    assert values == [{0!r}] * 2
-    assert pytestconfig.getoption("--kvorum-etcd-binary") == {1!r}
-"""
 QUICK = ("-p", "kvorum.pytest_plugin", "--strict-markers")
 
 
@@ -181,60 +170,19 @@ def project(pytester: pytest.Pytester, monkeypatch: pytest.MonkeyPatch) -> pytes
     return pytester
 
 
-@pytest.mark.parametrize("group", ["parser", "parser.getgroup('mine')"])
-@pytest.mark.parametrize(
-    ("file", "options", "value"),
-    [
-        ("conftest", [], "mine"),
-        ("conftest", ["--etcd-binary=no file"], "no file"),
-        ("conftest", ["--etcd-binary", "/bin/sh"], "/bin/sh"),
-        ("deep/er/conftest", [], "mine"),
-        ("plugin", ["-p", "plugin", "--etcd-binary=no file"], "no file"),
-    ],
-)
-def test_projects_own_option_is_left_alone(
-    project: pytest.Pytester, group: str, file: str, options: list[str], value: str
-) -> None:
-    test = READS_OPTION.format(value, "/bin/true")
-    project.makepyfile(**{file: OWN_OPTION.format(group), "deep/er/test_option": test})
-    result = project.runpytest(*QUICK, "--kvorum-etcd-binary=/bin/true", *options)
-    result.assert_outcomes(passed=1)
-
-
-@pytest.mark.parametrize("is_loaded_by_conftest", [False, True])
-@pytest.mark.parametrize(
-    "options", [[], ["--etcd-binary=/bin/sh"], ["--etcd-binary", "/bin/sh"], ["-c", "other.ini"]]
-)
-def test_released_option_works_while_its_name_is_free(
-    project: pytest.Pytester, options: list[str], is_loaded_by_conftest: bool
-) -> None:
-    if is_loaded_by_conftest and "/bin/sh" in options:
-        options = [*options, "."]  # or pytest would look for conftest.py in /bin
-    value = "/bin/sh" if options else None
-    project.makefile(".ini", other="[pytest]\naddopts = --etcd-binary=/bin/sh")
-    project.makepyfile(test_option=READS_OPTION.format(value, value))
-    project.makeconftest(
-        f"pytest_plugins = {['kvorum.pytest_plugin'] * is_loaded_by_conftest}\n"
-        "def pytest_addoption(parser): parser.addoption('--mine', action='store_true')"
-    )
-    loading = () if is_loaded_by_conftest else QUICK
-    project.runpytest(*loading, "--mine", *options).assert_outcomes(passed=1)
-
-
-@pytest.mark.parametrize("option", ["", "--etcd-binary", "--kvorum-etcd-binary"])
-def test_hooks_read_the_released_option_from_configure_on(
-    project: pytest.Pytester, option: str
+@pytest.mark.parametrize("binary", [None, "/bin/sh"])
+def test_hooks_read_the_option_from_configure_on(
+    project: pytest.Pytester, binary: str | None
 ) -> None:
     conftest = f"""
         def pytest_configure(config):
-            values = {{config.getoption(name) for name in ("--etcd-binary", "etcd_binary")}}
-            assert values == {{config.option.etcd_binary}} == {{{"/bin/sh" if option else None!r}}}
+            assert config.getoption("--kvorum-etcd-binary") == {binary!r}
         pytest_report_header = pytest_collection_modifyitems = pytest_configure
     """
     project.makepyfile(
         **{"conftest": conftest, "deep/er/conftest": conftest, "deep/er/test_a": "def test(): ..."}
     )
-    options = [f"{option}=/bin/sh"] if option else []
+    options = [f"--kvorum-etcd-binary={binary}"] if binary else []
     project.runpytest(*QUICK, *options).assert_outcomes(passed=1)
 
 

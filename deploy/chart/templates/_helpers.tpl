@@ -139,7 +139,7 @@ securityContext:
 - {name: ETCDCTL_KEY, value: /etc/etcd/client/tls.key}
 {{- end }}
 
-{{/* The file follows the Secret. The variable does not, but etcdctl and an image of 0.5.0 need it. */}}
+{{/* The file follows the Secret. The variable does not, but etcdctl needs it. */}}
 {{- define "kvorum.passwordEnv" -}}
 - {name: KVORUM_ROOT_PASSWORD_FILE, value: /run/kvorum/auth/password}
 - {name: ETCDCTL_USER, value: root}

@@ -21,8 +21,8 @@
 {{- fail "restore.store is a directory, so restore.existingClaim must name its claim" }}
 {{- end }}
 
-{{- /* The restore gets its Secret from files, except in an image of 0.4.0, or if Kubernetes must expand a $(KEY). */}}
-{{- $restoreNeedsEnv := or (regexMatch "(^|-)0[.]4[.]0($|[-@])" (.Values.image.tag | default "")) (contains "$(" (toJson $restore)) }}
+{{- /* The restore gets its Secret from files, unless Kubernetes must expand a $(KEY). */}}
+{{- $restoreNeedsEnv := contains "$(" (toJson $restore) }}
 {{- $mountsRestoreSecret := and $restore.envSecret (not $restoreNeedsEnv) }}
 
 {{- /* A learner does not vote, so one that never starts need not keep others from joining. */}}

@@ -2,7 +2,7 @@
 
     migrate(…, target_version=V)    sets `storageVersion`, as stock's `etcdutl migrate` does
     migrate(…, format="kvorum")     imports from stock etcd (`kvorum.datadir.import_etcd`)
-    migrate(…, format="stock")      exports to stock etcd (`kvorum.datadir.export_etcd`)
+    migrate(…, format="etcd")       exports to stock etcd (`kvorum.datadir.export_etcd`)
 
 A bbolt file is never modified in place. It is rewritten and renamed, so a crash leaves either the
 old or the new file.
@@ -38,7 +38,7 @@ from kvorum.storage.buckets import META, STORAGE_VERSION
 from kvorum.storage.files import Progress
 from kvorum.wal import SnapshotFiles, WalSnapshot, lock_newest, read_wal
 
-Format = Literal["kvorum", "stock"]
+Format = Literal["kvorum", "etcd"]
 LOCK_WAIT_S: Final = 1.0
 
 
@@ -82,7 +82,7 @@ def migrate(
     Args:
         data_dir: The data directory.
         log: Receives progress messages.
-        target_version: Required without `format`. For "stock", it is the etcd version that will
+        target_version: Required without `format`. For "etcd", it is the etcd version that will
             run, and defaults to the cluster version.
         force: Proceed even if the WAL or the cluster version is too new.
         format: The format to convert to, or None to keep the current one.
@@ -116,7 +116,7 @@ def _migrate(
         _import(data_dir, wal_dir, skip_v2_check, log, progress)
         if target_version is None:
             return
-    elif format == "stock" and _kind(data_dir) == "lmdb":
+    elif format == "etcd" and _kind(data_dir) == "lmdb":
         export_to_etcd(data_dir, wal_dir, target_version, force=force, log=log, progress=progress)
         return
     if target_version is None:

@@ -58,7 +58,7 @@ def test_invalid_discovery_section_is_rejected(tmp_path: Path) -> None:
     with pytest.raises(ConfigError, match="cannot unmarshal array into Go struct field"):
         load_file(tmp_path, "discovery-config: {client: [1]}")
     config = load_file(
-        tmp_path, "discovery-config: {client: {secure: {insecure-skip-verify: true}}}"
+        tmp_path, "discovery-config: {client: {secure: {insecure-skip-tls-verify: true}}}"
     )
     assert config.discovery_insecure_skip_tls_verify
 

@@ -70,7 +70,7 @@ def stock(tmp_path: Path) -> StockDirectory:
 
 
 def to_stock(data_dir: Path, target: Version | None, *, force: bool = False) -> None:
-    migrate(data_dir, format="stock", target_version=target, force=force, log=NO_LOG)
+    migrate(data_dir, format="etcd", target_version=target, force=force, log=NO_LOG)
 
 
 @pytest.fixture
@@ -204,14 +204,14 @@ def test_export_of_larger_cluster_at_target_version_succeeds(stock: StockDirecto
 
 async def test_running_member_is_rejected(tmp_path: Path) -> None:
     async with running(tmp_path):
-        for kind in ("stock", "kvorum", None):
+        for kind in ("etcd", "kvorum", None):
             with pytest.raises(ConfigError, match="in use by a running member"):
                 migrate(tmp_path, format=kind, target_version=V3_5, log=NO_LOG)
     assert not is_bolt(tmp_path / "member" / "snap" / "db")
 
 
 def test_directory_without_a_database_is_rejected(tmp_path: Path) -> None:
-    for kind in ("stock", "kvorum", None):
+    for kind in ("etcd", "kvorum", None):
         with pytest.raises(ConfigError, match="no such file or directory"):
             migrate(tmp_path, format=kind, target_version=V3_5, log=NO_LOG)  # type: ignore[arg-type]
 
@@ -236,7 +236,7 @@ def test_migrate_removes_leftovers_of_killed_run(data_dir: Path) -> None:
 def test_migrate_to_current_format_does_nothing(stock: StockDirectory) -> None:
     stock.write()
     before = stock.files()
-    migrate(stock.path, format="stock", log=NO_LOG)
+    migrate(stock.path, format="etcd", log=NO_LOG)
     assert stock.files() == before
     migrate(stock.path, format="kvorum", log=NO_LOG)
     inode = stock.database.stat().st_ino
@@ -257,7 +257,7 @@ def test_migrate_reports_progress_to_completion(tmp_path: Path) -> None:
     data_dir = ours(tmp_path)
     migrate(
         data_dir,
-        format="stock",
+        format="etcd",
         log=NO_LOG,
         progress=lambda done, total: reported.append((done, total)),
     )

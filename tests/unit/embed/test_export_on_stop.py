@@ -29,7 +29,7 @@ async def test_restart_after_export_keeps_all_data(
 ) -> None:
     wal_dir = tmp_path / "log"
     for key in (b"1", b"2"):
-        config = config_of(tmp_path, wal_dir=wal_dir, leave_format="etcd")
+        config = config_of(tmp_path, wal_dir=wal_dir, format_on_stop="etcd")
         async with Member(config) as member:
             await put_and_get(member, key)
         assert is_stocks(tmp_path)
@@ -46,7 +46,7 @@ async def test_stop_while_waiting_for_quorum_exports(
         tmp_path,
         listen_peer_urls=(url,),
         initial_cluster=f"default={url},other={other}",
-        leave_format="etcd",
+        format_on_stop="etcd",
     )
     waits = asyncio.Event()
 
@@ -78,7 +78,7 @@ async def test_failed_start_leaves_directory_unchanged(tmp_path: Path) -> None:
     async with Member(config_of(tmp_path)) as member:
         await put_and_get(member)
     with pytest.raises(DowngradeError):
-        await Member(config_of(tmp_path, leave_format="etcd", emulated_version="3.4")).start()
+        await Member(config_of(tmp_path, format_on_stop="etcd", emulated_version="3.4")).start()
     assert not is_stocks(tmp_path)
 
 
@@ -91,7 +91,7 @@ async def test_export_without_disk_space_keeps_format_and_logs_reason(
     monkeypatch.setattr("kvorum.datadir.export_etcd.write_temp_bolt", no_room)
     events = []
     log = Logger(events.append, Level.INFO)
-    async with Member(config_of(tmp_path, leave_format="etcd"), log) as member:
+    async with Member(config_of(tmp_path, format_on_stop="etcd"), log) as member:
         await put_and_get(member)
     (event,) = (one for one in events if one.level is Level.WARN)
     assert event.message == (
@@ -112,7 +112,7 @@ async def test_export_extends_systemd_timeout(
         daemon.bind(str(address))
         daemon.settimeout(TIMEOUT_S)
         monkeypatch.setenv("NOTIFY_SOCKET", str(address))
-        async with Member(config_of(tmp_path / "data", leave_format="etcd")):
+        async with Member(config_of(tmp_path / "data", format_on_stop="etcd")):
             pass
         name, _, value = daemon.recv(100).decode().partition("=")
     assert name == "EXTEND_TIMEOUT_USEC"
@@ -124,6 +124,8 @@ async def test_export_that_cannot_create_its_file_logs_the_real_path(
 ) -> None:
     monkeypatch.setattr("kvorum.datadir.bolt_file.MIGRATING", "missing/db")
     events = []
-    async with Member(config_of(tmp_path, leave_format="etcd"), Logger(events.append, Level.WARN)):
+    async with Member(
+        config_of(tmp_path, format_on_stop="etcd"), Logger(events.append, Level.WARN)
+    ):
         pass
     assert f"'{tmp_path}/member/snap/missing/db'" in str(events[-1].fields["error"])

@@ -15,8 +15,8 @@ from kvorum.embed import Config, Member
 from kvorum.errors import ConfigError, CorruptionError, DeadlineError, KvorumError, WireError
 from kvorum.wal import lock_newest
 from tests.cancelling import cancel_repeatedly
-from tests.servers import free_port, start_server
-from tests.waiting import in_time, wait_until
+from tests.servers import free_port
+from tests.waiting import in_time
 
 ANY_PORT = ("http://127.0.0.1:0",)
 DEADLINE_S = 60.0
@@ -305,16 +305,6 @@ async def test_stop_ends_watches(tmp_path: Path) -> None:
             assert response.events[0].kv.value == b"1"
             await in_time(watched.stop(), DEADLINE_S)
     assert all(is_free(int(url.rpartition(":")[2])) for url in watched.client_urls)
-
-
-@pytest.mark.parametrize(
-    "flag",
-    ["--frontend-workers=2", pytest.param("--front-processes=-1", marks=pytest.mark.slow)],
-)
-def test_removed_frontend_workers_flag_warns(flag: str) -> None:
-    with start_server(extra_flags=[flag]) as server:
-        wait_until(lambda: "--frontend-workers has no effect" in server.log_text())
-        assert server.pids() == [server.pid]
 
 
 @pytest.mark.parametrize("steps", [1, 2, 5, 12])

@@ -66,7 +66,7 @@ async def test_nospace_recovery_frees_space_and_disarms_alarm(tmp_path: Path) ->
         "quota_backend_bytes": QUOTA,
         "auto_compaction_mode": "revision",
         "auto_compaction_retention": "20",
-        "kvorum_nospace_cure": True,
+        "kvorum_nospace_auto_recovery": True,
     }
     async with cluster_of_three(tmp_path, **options) as members:
         leader = members[0]
@@ -85,7 +85,7 @@ async def test_nospace_recovery_frees_space_and_disarms_alarm(tmp_path: Path) ->
 
 
 async def test_nospace_recovery_with_live_data_logs_remediation(tmp_path, monkeypatch) -> None:
-    options: dict[str, Any] = {"quota_backend_bytes": QUOTA, "kvorum_nospace_cure": True}
+    options: dict[str, Any] = {"quota_backend_bytes": QUOTA, "kvorum_nospace_auto_recovery": True}
     async with (
         member_of(tmp_path, "m1", {"m1": new_url()}, **options) as member,
         Client(member.client_urls, options=OPTIONS) as client,
@@ -106,7 +106,7 @@ async def test_nospace_recovery_with_live_data_logs_remediation(tmp_path, monkey
 
 async def test_nospace_recovery_tries_again_once_deletions_make_room(tmp_path, monkeypatch) -> None:
     monkeypatch.setattr(nospace, "DATA_MAX", 0)  # so that no deletion needs an exact size
-    options: dict[str, Any] = {"quota_backend_bytes": QUOTA, "kvorum_nospace_cure": True}
+    options: dict[str, Any] = {"quota_backend_bytes": QUOTA, "kvorum_nospace_auto_recovery": True}
     async with (
         member_of(tmp_path, "m1", {"m1": new_url()}, **options) as member,
         Client(member.client_urls, options=OPTIONS) as client,
@@ -149,7 +149,7 @@ async def test_nospace_recovery_packs_thin_pages_also_after_a_failure(
 ) -> None:
     peers = {"m1": new_url()}
     await leave_thin_pages(tmp_path, peers)
-    options: dict[str, Any] = {"quota_backend_bytes": QUOTA, "kvorum_nospace_cure": True}
+    options: dict[str, Any] = {"quota_backend_bytes": QUOTA, "kvorum_nospace_auto_recovery": True}
     async with (
         member_of(tmp_path, "m1", peers, **options) as member,
         Client(member.client_urls, options=OPTIONS) as client,
@@ -260,7 +260,7 @@ async def delete_and_compact(client: Client, start: bytes, end: bytes) -> None:
 async def test_nospace_recovery_tries_again_after_enough_scattered_deletes(
     tmp_path, monkeypatch
 ) -> None:
-    options: dict[str, Any] = {"quota_backend_bytes": QUOTA, "kvorum_nospace_cure": True}
+    options: dict[str, Any] = {"quota_backend_bytes": QUOTA, "kvorum_nospace_auto_recovery": True}
     async with (
         member_of(tmp_path, "m1", {"m1": new_url()}, **options) as member,
         Client(member.client_urls, options=OPTIONS) as client,

@@ -159,7 +159,7 @@ def test_endpoints_of_two_clusters_are_reported_and_refuse_every_change() -> Non
     with start_server() as first, start_server() as second:
         at = f"--endpoints={first.client_url},{second.client_url}"
         findings = answer_of("doctor", at, "--sample-time=0", code=FAILED)["findings"]
-        assert [one["subject"] for one in findings if one["weight"] == "problem"] == ["endpoints"]
+        assert [one["subject"] for one in findings if one["severity"] == "problem"] == ["endpoints"]
         for line in (
             "member add m2 --peer-url=http://127.0.0.1:1 --wait=1s",
             "member remove m1",

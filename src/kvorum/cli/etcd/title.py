@@ -1,7 +1,7 @@
 """The process title: `etcd FLAGS`, without Python's path in front, for `pgrep -f ^etcd`.
 
 The package setproctitle does not fit: it joins the arguments with spaces and overwrites the
-environment, and `kvorum upgrade run --here` reads both from /proc to restart a member.
+environment, and `kvorum upgrade run --local` reads both from /proc to restart a member.
 
 Source: proc_pid_stat(5), proc_pid_cmdline(5).
 """

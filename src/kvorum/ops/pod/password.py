@@ -1,7 +1,7 @@
 """Root's password in a Pod of the chart.
 
 The kubelet updates a mounted Secret, but never a variable. The chart passes both, because `etcdctl`
-and an image of 0.5.0 read only the variable. The chart of 0.5.0 mounts no file.
+reads only the variable.
 """
 
 import asyncio

@@ -75,7 +75,7 @@ class Release(NamedTuple):
                 replaced=_parse_numbers(data["replaced"]),
                 empty=_parse_numbers(data["empty"]),
                 voters=_parse_numbers(data.get("voters", "")),
-                has_peers=bool(int(data["has-peers"] or "0")),
+                has_peers=bool(int(data.get("has-peers") or "0")),
                 recover_from=None if source is None else self._ordinal_of(source),
             )
         except (KeyError, ValueError):
@@ -88,7 +88,7 @@ class Release(NamedTuple):
             "replaced": _format_numbers(record.replaced),
             "empty": _format_numbers(record.empty),
             "voters": _format_numbers(record.voters),
-            "has-peers": str(int(record.has_peers)),
+            "has-peers": str(int(record.has_peers)),  # a Pod of 0.8.0 requires the key
         }
         withdrawn = [_REQUEST] if record.recover_from is None else []
         version = record.version.rpartition("/")[2]

@@ -18,8 +18,7 @@ class PodSettings:
     """Restores the Pod's own data. Both commands take the flags of `etcdutl snapshot restore`."""
     restore_command: Sequence[str] = ()
     """Restores a backup. Without it, a new cluster is empty."""
-    values_hash: str = ""
-    """Empty with the chart of 0.4.0."""
+    values_hash: str
     read_root_password: Callable[[], str] | None = None
     """If set, a new cluster has authentication enabled. The password can change at any time."""
     relies_on_auth: bool = False
@@ -35,4 +34,4 @@ class PodSettings:
 
     def has_old_values(self) -> bool:
         """Ask the API server: a rolling update never reaches the first Pod while the last waits."""
-        return bool(self.values_hash) and self.values_hash != self.release.read_values_hash()
+        return self.values_hash != self.release.read_values_hash()

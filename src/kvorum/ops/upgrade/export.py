@@ -79,7 +79,7 @@ class Export:
                         data_dir,
                         log=NO_LOG,
                         target_version=version,
-                        format="stock",
+                        format="etcd",
                         wal_dir=wal_dir,
                     )
                 return

@@ -170,11 +170,10 @@ def test_oversized_map_is_rejected(snapshot: Path, tmp_path: Path) -> None:
     assert not (tmp_path / "restored").exists()
 
 
-@pytest.mark.parametrize("stock", ["etcd", "stock"])
-def test_migrate_to_stock_and_back_round_trips(snapshot: Path, data_dir: Path, stock: str) -> None:
+def test_migrate_to_stock_and_back_round_trips(snapshot: Path, data_dir: Path) -> None:
     """What is in it stays; the kind of the file changes."""
     database = data_dir / "member" / "snap" / "db"
-    for form in (stock, "kvorum"):
+    for form in ("etcd", "kvorum"):
         done = etcdutl("migrate", "--data-dir", data_dir, "--format", form)
         assert (done.returncode, done.stdout) == (0, ""), done.stderr
         assert output_of("hashkv", database) == output_of("hashkv", snapshot), form
@@ -191,7 +190,7 @@ def test_migrate_to_stock_and_back_round_trips(snapshot: Path, data_dir: Path, s
         ),
         (["--target-version=x"], 128, 'wrong target version format, expected "X.Y", got "x"'),
         (["--target-version=3.4"], 128, 'target version "3.4" not supported. Minimal "3.5"'),
-        (["--format=xfs"], 1, 'unknown format "xfs", expected one of: kvorum, etcd, stock'),
+        (["--format=xfs"], 1, 'unknown format "xfs", expected one of: kvorum, etcd'),
         ([], 1, 'required flag(s) "target-version" not set'),
     ],
 )
@@ -208,7 +207,7 @@ def test_impossible_migration_is_rejected(
         (["snapshot", "status", "f"], "xml"),
         (["hashkv", "f"], "xml"),
         (["verify", "--data-dir=d"], "table"),
-        (["inspect", "log", "d"], "fields"),
+        (["inspect", "wal", "d"], "fields"),
         (["inspect", "bucket", "f", "key"], "protobuf"),
     ],
 )
@@ -226,10 +225,10 @@ def test_unsupported_output_format_is_rejected(words: list[str], form: str) -> N
         ["hashkv", "FILE"],
         ["inspect", "buckets", "FILE"],
         ["inspect", "bucket", "FILE", "key"],
-        ["inspect", "log", "FILE"],
+        ["inspect", "wal", "FILE"],
         ["verify", "--data-dir=FILE"],
         ["defrag", "--data-dir=FILE"],
-        ["migrate", "--data-dir=FILE", "--format=stock"],
+        ["migrate", "--data-dir=FILE", "--format=etcd"],
     ],
     ids=" ".join,
 )

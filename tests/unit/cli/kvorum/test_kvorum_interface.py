@@ -1,4 +1,4 @@
-"""Former flag names, and the field names of what `kvorum` prints and stores."""
+"""The field names of what `kvorum` prints and stores."""
 
 from __future__ import annotations
 
@@ -10,15 +10,11 @@ from pathlib import Path
 import pytest
 
 from kvorum import __version__
-from kvorum.cli.etcdctl.root import ROOT as ETCDCTL
 from kvorum.cli.kvorum.commands.doctor import format_report
 from kvorum.cli.kvorum.commands.pki.flags import certificate_document
 from kvorum.cli.kvorum.program import run
 from kvorum.cli.kvorum.root import ROOT
-from kvorum.cli.shared.cobra import Context, Group, find, flag_set_of
-from kvorum.cli.shared.completion import candidates
-from kvorum.cli.shared.pflag import STRING, Flag, FlagSet
-from kvorum.cli.shared.settings import load_settings
+from kvorum.cli.shared.cobra import find, flag_set_of
 from kvorum.ops.backup.catalog.layout import Backup
 from kvorum.ops.backup.catalog.listing import backup_document
 from kvorum.ops.backup.service.metrics import ServiceMetrics
@@ -27,21 +23,6 @@ from kvorum.ops.local.member import LocalMember
 from kvorum.ops.output import pluralize
 from kvorum.ops.upgrade import preflight
 from kvorum.tls.inspection import Certificate
-
-FORMER_FLAGS = [
-    ("backup", "changes-period=1s", "incremental-interval=1s"),
-    ("backup", "changes-size-bytes=7", "incremental-max-bytes=7"),
-    ("backup", "prove-interval=1s", "verify-interval=1s"),
-    ("backup", "second-store=b", "secondary-store=b"),
-    ("backup", "thin", "tiered-retention"),
-    ("doctor", "busy-time=1s", "sample-time=1s"),
-    ("local-cluster", "folder=d", "dir=d"),
-    ("pki issue", "folder=d", "dir=d"),
-    ("restore", "every-member", "all-members"),
-    ("upgrade run", "here", "local"),
-    ("upgrade run", "program=p", "binary=p"),
-    ("upgrade run", "with=c", "restart-command=c"),
-]
 
 BACKUP = Backup(
     directory="f",
@@ -55,38 +36,6 @@ BACKUP = Backup(
     sha256="00",
     hash_kv=4,
 )
-
-
-@pytest.mark.parametrize(("command", "former", "current"), FORMER_FLAGS)
-def test_flag_alias_is_accepted_and_hidden(
-    capfd: pytest.CaptureFixture[str], command: str, former: str, current: str
-) -> None:
-    old, new = (flag_set_of(find(ROOT, command.split()).command, ()) for _ in range(2))
-    old.parse([f"--{former}"])
-    new.parse([f"--{current}"])
-    assert (old.values, old.changed) == (new.values, {current.partition("=")[0]})
-    assert run([*command.split(), "--help"]) == 0
-    shown = capfd.readouterr().out.split()
-    offered = [name for name, _ in candidates(ROOT, f"kvorum {command} --").rows]
-    for names in (shown, offered):
-        assert f"--{current.partition('=')[0]}" in names
-        assert f"--{former.partition('=')[0]}" not in names
-
-
-def test_flag_alias_has_a_variable_that_the_current_one_overrides(
-    monkeypatch: pytest.MonkeyPatch,
-) -> None:
-    def value() -> str:
-        root = Group("etcdctl", "", {})
-        root.flags = [*ETCDCTL.flags, Flag(name="new", kind=STRING, default="", aliases=("old",))]
-        flag_set = FlagSet(root.flags)
-        load_settings(Context(flag_set, root))
-        return str(flag_set.values["new"])
-
-    monkeypatch.setenv("ETCDCTL_OLD", "former")
-    assert value() == "former"
-    monkeypatch.setenv("ETCDCTL_NEW", "current")
-    assert value() == "current"
 
 
 @pytest.mark.parametrize("line", ["--version", "version", "defrag --version"])
@@ -144,15 +93,16 @@ def test_doctor_report_has_checks_remediations_and_verdict() -> None:
     assert "OK       leader: the leader is m1" in format_report(findings, show_passed=True)
 
 
-def test_finding_fields_include_the_former_names_and_values() -> None:
+def test_finding_fields_are_stable() -> None:
     assert Finding(Severity.OK, Check.QUOTA, "m1", "1%", "text", "fix").to_json() == {
         **{"check": "quota usage", "target": "m1", "value": "1%", "severity": "ok"},
         **{"subject": "space", "text": "text", "remediation": "fix"},
-        **{"weight": "well", "cure": "fix"},
     }
     assert preflight.PreflightFinding("m1", "text", "fix").to_json() == {
-        **{"member": "m1", "problem": "text", "remediation": "fix", "blocks": True},
-        **{"where": "m1", "cure": "fix"},
+        "member": "m1",
+        "problem": "text",
+        "remediation": "fix",
+        "blocks": True,
     }
 
 
@@ -162,23 +112,22 @@ def test_manifest_fields_are_stable() -> None:
         "format lineage server_version implementation member_count initial_cluster "
         "cross_checked_with raft_offset witnesses gap time"
     )
-    assert {"segments": 0, "pieces": 0}.items() <= backup_document(BACKUP).items()
+    assert backup_document(BACKUP)["segments"] == 0
 
 
-def test_backup_metrics_include_the_former_names() -> None:
+def test_backup_metrics_are_stable() -> None:
     metrics = ServiceMetrics(0, segments_total=1, segments_size_bytes_total=2, verified_revision=3)
     document = metrics.document()
     assert " ".join(document) == (
         "covered_revision lag_seconds full_revision full_time_seconds full_due_time_seconds "
         "full_size_bytes full_backups_total segments_total segments_size_bytes_total "
         "verified_revision failures_total gaps_total stores_differ healthy next_full lineage "
-        "last_error seconds_behind pieces_total pieces_size_bytes_total proved_revision"
+        "last_error"
     )
-    assert document["seconds_behind"] == document["lag_seconds"]
     assert {
-        *("kvorum_backup_segments_total 1", "kvorum_backup_pieces_total 1"),
-        *("kvorum_backup_segments_size_bytes_total 2", "kvorum_backup_pieces_size_bytes_total 2"),
-        *("kvorum_backup_verified_revision 3", "kvorum_backup_proved_revision 3"),
+        "kvorum_backup_segments_total 1",
+        "kvorum_backup_segments_size_bytes_total 2",
+        "kvorum_backup_verified_revision 3",
     } <= set(metrics.to_prometheus().splitlines())
 
 

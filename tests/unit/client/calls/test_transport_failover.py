@@ -108,7 +108,7 @@ async def test_round_robin_alternates_endpoints() -> None:
 
 async def test_without_round_robin_requests_stay_on_one_endpoint() -> None:
     one, other = answering(), answering()
-    async with client_of(one, other, options=ClientOptions(spread=False)) as client:
+    async with client_of(one, other, options=ClientOptions(round_robin=False)) as client:
         for _ in range(5):
             await client.kv.get(b"k")
         assert (len(one.calls), len(other.calls)) == (5, 0)

@@ -33,6 +33,7 @@ async def test_each_restore_has_a_later_revision_and_the_current_password(tmp_pa
             ordinal=0,
             directories=directories,
             recover_command=(),
+            values_hash="values",
             read_root_password=partial(str, name),
         )
         await new_cluster.stage_cluster(pod, name, restore if source else (), has_predecessor=True)
@@ -58,7 +59,12 @@ def test_data_with_a_revision_in_microseconds_gets_a_later_one_each_time(monkeyp
 def first_pod(path, **fields):
     directories = volume.Directories(path / "data")
     return PodSettings(
-        release=release_in("prod"), ordinal=0, directories=directories, recover_command=(), **fields
+        release=release_in("prod"),
+        ordinal=0,
+        directories=directories,
+        recover_command=(),
+        values_hash="values",
+        **fields,
     )
 
 

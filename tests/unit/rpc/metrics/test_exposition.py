@@ -6,7 +6,7 @@ from prometheus_client.parser import text_string_to_metric_families
 
 from kvorum.histogram import Histogram
 from kvorum.rpc.metrics.exposition import number, render
-from kvorum.rpc.metrics.families import ALIASES, FAMILIES
+from kvorum.rpc.metrics.families import FAMILIES
 from kvorum.server.metrics.family import Family, Kind, Summary, counter, gauge, histogram
 from tests.cases import for_each
 
@@ -80,13 +80,3 @@ def test_numbers_are_formatted_as_in_go(value: float, text: str) -> None:
 def test_metric_names_are_unique() -> None:
     names = [family.name for family in FAMILIES]
     assert names == sorted(set(names))
-
-
-@for_each("old", ALIASES)
-def test_alias_repeats_the_samples_of_the_new_name(old):
-    value = Histogram(old.bounds) if old.bounds else 7
-    text = render(FAMILIES, {old.alias_of: {("x",) * len(old.labels): value}}).decode()
-    samples = [line for line in text.splitlines() if not line.startswith("#")]
-    new = [line for line in samples if line.startswith(old.alias_of)]
-    assert new
-    assert sorted(samples) == sorted(new + [line.replace(old.alias_of, old.name) for line in new])

@@ -45,7 +45,7 @@ def _read_settings(call: Context) -> PodSettings:
         directories=Directories(data_dir),
         recover_command=["kvorum", "restore", f"--from-data-dir={data_dir}"],
         restore_command=call.args,
-        values_hash=os.environ.get(VALUES_HASH, ""),
+        values_hash=_require_variable(VALUES_HASH),
         read_root_password=read_root_password,
         relies_on_auth=has_tls and os.environ.get("ETCD_CLIENT_CERT_AUTH") == "false",
     )
@@ -63,11 +63,7 @@ def _read_release() -> tuple[Release, int]:
     name = pod.rpartition("-")[0]
     patterns = (url.replace(f"//{pod}.", f"//{name}-{{}}.") for url in (peer_url, client_url))
     release = Release(name, namespace, *patterns)
-    ordinal = release.ordinal_at([peer_url])
-    if release.pod_name(ordinal) != pod:  # the chart of 0.4.0 has the namespace in its text
-        text = f"not starting: {peer_url} is not the URL of the Pod {pod} in namespace {namespace}"
-        raise CommandError(Outcome.WRONG_USE, text)
-    return release, ordinal
+    return release, release.ordinal_at([peer_url])
 
 
 def _require_variable(name: str) -> str:

@@ -71,12 +71,8 @@ def test_unknown_bucket_error_lists_buckets(snapshot: Path) -> None:
     assert "has no bucket 'keys'; it has alarm, auth," in done.stderr
 
 
-def test_inspect_log_is_an_alias_of_inspect_wal(data_dir: Path) -> None:
-    assert output_of("inspect", "log", data_dir) == output_of("inspect", "wal", data_dir) != ""
-
-
 def test_wal_records_are_shown_in_order(data_dir: Path) -> None:
-    lines = [line.split() for line in output_of("inspect", "log", data_dir).splitlines()]
+    lines = [line.split() for line in output_of("inspect", "wal", data_dir).splitlines()]
     kinds = [line[2] for line in lines]
     assert kinds[0] == "metadata"
     assert {"entry", "state", "snapshot"} <= set(kinds)
@@ -84,34 +80,34 @@ def test_wal_records_are_shown_in_order(data_dir: Path) -> None:
 
 
 def test_wal_records_are_filtered_by_type_and_index(data_dir: Path) -> None:
-    entries = json_lines("inspect", "log", data_dir, "--record-type=entry")
+    entries = json_lines("inspect", "wal", data_dir, "--record-type=entry")
     assert [one["index"] for one in entries] == [1]
     assert entries[0]["type"] == "conf_change"
     assert "data" not in entries[0]
-    assert json_lines("inspect", "log", data_dir, "--entry-type=put") == []
-    chosen = json_lines("inspect", "log", data_dir, "--entry-type=put,conf_change", "--decode")
+    assert json_lines("inspect", "wal", data_dir, "--entry-type=put") == []
+    chosen = json_lines("inspect", "wal", data_dir, "--entry-type=put,conf_change", "--decode")
     assert [one["record"] for one in chosen] == ["entry"]
     assert chosen[0]["data"]
-    later = json_lines("inspect", "log", data_dir, "--start-index=2")
+    later = json_lines("inspect", "wal", data_dir, "--start-index=2")
     assert "entry" not in {one["record"] for one in later}
-    earlier = json_lines("inspect", "log", data_dir, "--record-type=entry", "--end-index=1")
+    earlier = json_lines("inspect", "wal", data_dir, "--record-type=entry", "--end-index=1")
     assert len(earlier) == 1
 
 
 def test_unknown_record_type_is_rejected(data_dir: Path) -> None:
-    done = etcdutl("inspect", "log", data_dir, "--record-type=put")
+    done = etcdutl("inspect", "wal", data_dir, "--record-type=put")
     assert done.returncode == 1
     assert done.stderr.startswith('Error: unknown record type "put", expected one of: metadata,')
 
 
 def test_records_before_corruption_are_shown(data_dir: Path) -> None:
     (log,) = (data_dir / "member" / "wal").glob("*.wal")
-    entry = json_lines("inspect", "log", data_dir, "--record-type=entry")[0]
-    whole = output_of("inspect", "log", data_dir).splitlines()
+    entry = json_lines("inspect", "wal", data_dir, "--record-type=entry")[0]
+    whole = output_of("inspect", "wal", data_dir).splitlines()
     with log.open("r+b") as file:
         file.seek(entry["offset"] + 20)
         file.write(b"\xff\xff")
-    done = etcdutl("inspect", "log", data_dir)
+    done = etcdutl("inspect", "wal", data_dir)
     assert done.returncode == 1
     assert done.stdout.splitlines() == [
         line for line in whole if int(line.split()[1]) < entry["offset"]

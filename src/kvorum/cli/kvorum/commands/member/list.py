@@ -45,8 +45,7 @@ def cluster_document(view: ClusterView) -> dict[str, object]:
                 "id": f"{member.id:x}",
                 "name": member.name,
                 "status": status_of(member),
-                # Release 0.1.0 had no status, and reported it in the role.
-                "role": role_of(view, member) or ("gone" if member.name else "new"),
+                "role": role_of(view, member),
                 "version": member.status.version if member.status else "",
                 "db_size_bytes": member.status.dbSize if member.status else 0,
                 "peer_urls": member.peer_urls,
