@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import contextlib
 import os
+import shutil
 import socket
 import subprocess
 import sys
@@ -55,7 +56,7 @@ def running(command: Sequence[str], folder: Path, port: int) -> Iterator[subproc
 
 @contextlib.contextmanager
 def sftp_server(folder: Path) -> Iterator[ObjectStore]:
-    """OpenSSH's, for one key. The home of its user knows it by the name `vault`."""
+    """OpenSSH's, for one key. The `ssh` on its PATH knows it by the name `vault`."""
     port, ssh, store = free_port(), folder / "home" / ".ssh", folder / "store"
     ssh.mkdir(parents=True)
     store.mkdir()
@@ -67,14 +68,17 @@ def sftp_server(folder: Path) -> Iterator[ObjectStore]:
     user = subprocess.check_output(["id", "-un"], text=True).strip()
     (ssh / "config").write_text(
         f"Host vault\n HostName 127.0.0.1\n Port {port}\n User {user}\n"
-        f" IdentityFile {folder / 'user'}\n"
+        f" IdentityFile {folder / 'user'}\n UserKnownHostsFile {ssh / 'known_hosts'}\n"
     )
+    # ssh itself would read the configuration of the account that runs the tests.
+    (ssh / "ssh").write_text(f'#!/bin/sh\nexec {shutil.which("ssh")} -F {ssh}/config "$@"\n')
+    (ssh / "ssh").chmod(0o700)
     config = folder / "sshd_config"
     config.write_text(SSHD_CONFIG.format(port=port, folder=folder))
     if os.geteuid() == 0:
         Path("/run/sshd").mkdir(exist_ok=True)  # where it shuts its helper in
     with running([SSHD, "-D", "-e", "-f", str(config)], folder, port) as process:
-        env = {"HOME": str(folder / "home"), "SSH_AUTH_SOCK": ""}
+        env = {"PATH": f"{ssh}:{os.environ['PATH']}", "SSH_AUTH_SOCK": ""}
         yield ObjectStore(f"sftp://vault{store}", env, process)
 
 

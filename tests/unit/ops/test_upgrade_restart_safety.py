@@ -7,7 +7,8 @@ from types import SimpleNamespace
 
 import pytest
 
-from kvorum.ops.upgrade.process_lookup import find_process
+from kvorum.ops.upgrade import restart_safety
+from kvorum.ops.upgrade.process_lookup import find_process, read_mounts
 from kvorum.ops.upgrade.restart_safety import (
     Need,
     check_disk_space,
@@ -71,6 +72,15 @@ def test_force_new_cluster_is_found_in_an_edited_unit(lines, file, forces, tmp_p
     assert bool(forcing_setting(unit_settings("etcd.service", text))) == forces
 
 
+def test_odd_apostrophe_in_an_environment_file_is_not_checked(tmp_path, monkeypatch):
+    (tmp_path / "a.env").write_text("OWNER=O'Brien\n")
+    unit = "etcd.service", f"EnvironmentFile={tmp_path}/a.env\n"
+    monkeypatch.setattr(restart_safety, "unit_of", lambda _: unit)
+    findings = list(check_restart("m1", [], process_with(tmp_path, {}), keeps_directory=False))
+    assert findings[0].text.startswith("not checked: m1: etcd.service or an environment file")
+    assert not any(finding.blocks for finding in findings)
+
+
 @pytest.mark.parametrize("content", [None, "[", "- a"])
 def test_unreadable_config_file_blocks(content, tmp_path):
     if content:
@@ -93,6 +103,7 @@ MOUNTS = """\
 3 1 8:1 /var/lib/kubelet/pods/1/volumes/kubernetes.io~empty-dir/data /data rw - ext4 /dev/sda1 rw
 4 1 8:1 /tmp/systemd-private-1-etcd.service-a/tmp /tmp rw - ext4 /dev/sda1 rw
 5 4 8:2 / /tmp/disk rw - xfs /dev/sdb rw
+6 1 8:3 / /my\\040disk rw - xfs /dev/sdc rw
 """
 
 
@@ -104,10 +115,12 @@ MOUNTS = """\
         ("/data/member", "emptyDir"),
         ("/tmp/etcd", "PrivateTmp"),
         ("/tmp/disk/etcd", ""),
+        ("/my disk/etcd", ""),
     ],
 )
-def test_storage_that_a_restart_discards_is_recognized(path, kind):
-    found = ephemeral_mount(MOUNTS, Path(path))
+def test_storage_that_a_restart_discards_is_recognized(path, kind, tmp_path):
+    (tmp_path / "mountinfo").write_text(MOUNTS)
+    found = ephemeral_mount(read_mounts(tmp_path), Path(path))
     assert (kind in found, bool(found)) == (True, bool(kind))
 
 

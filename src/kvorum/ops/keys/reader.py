@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import re
 from collections.abc import AsyncGenerator
 from contextlib import suppress
 from contextvars import ContextVar
@@ -12,13 +11,14 @@ from functools import partial
 from time import monotonic
 
 from kvorum.client import Client
-from kvorum.errors import CompactedError, WireError
+from kvorum.errors import CompactedError, ConfigError, WireError
 from kvorum.ops.cluster_status import fetch_cluster_status
 from kvorum.ops.errors import OperationError, ProgressCallback, RefusedError
 from kvorum.ops.implementation import STOCK, implementation_of
 from kvorum.ops.keys.pager import Pager, Range, Shape, is_in_range
 from kvorum.proto.kv_pb2 import Event, KeyValue
 from kvorum.proto.ranges import EVERYTHING_AFTER
+from kvorum.proto.versions import parse_version
 
 WINDOW_KEYS = 10_000
 SMALL_DATABASE_BYTES = 100_000_000
@@ -34,8 +34,6 @@ FIRST_REVISION = 1
 
 read_progress: ContextVar[ProgressCallback | None] = ContextVar("read_progress", default=None)
 """Where long reads report. A command sets it once, for the reads at any depth of its work."""
-
-_VERSION = re.compile(r"(\d+)\.(\d+)\.(\d+)")
 
 
 async def read(
@@ -185,10 +183,10 @@ async def _supports_progress(client: Client) -> bool:
 
 
 def _has_reliable_progress(version: str) -> bool:
-    match = _VERSION.match(version)
-    if match is None:
+    try:
+        major, minor, patch = parse_version(version)
+    except ConfigError:
         return False
-    major, minor, patch = map(int, match.groups())
     first_patch = {4: 31, 5: 13}.get(minor, 0)
     return (major, minor) >= (3, 4) and patch >= first_patch
 

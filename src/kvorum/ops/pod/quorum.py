@@ -2,6 +2,7 @@
 
 import asyncio
 from collections.abc import Callable, Coroutine, Iterable, Sequence
+from contextlib import suppress
 from dataclasses import dataclass
 from typing import Any, Final
 from urllib.parse import urlsplit
@@ -15,6 +16,7 @@ from kvorum.errors import AuthFailedError, WireError
 from kvorum.ops.cluster_status import fetch_cluster_status
 from kvorum.ops.connection_errors import is_auth_error, reason_of
 from kvorum.ops.errors import OperationError
+from kvorum.ops.http_probes import parse_metrics
 from kvorum.ops.invocation import Invocation
 from kvorum.ops.members.execute import disarm_alarms, remove_member
 from kvorum.ops.members.plan import check_can_remove
@@ -110,9 +112,8 @@ class QuorumFinder:
         # A user's flags can take HTTP off the first port, and a NetworkPolicy can close the second.
         for url in (quorum.url, f"http://{urlsplit(quorum.url).hostname}:{METRICS_PORT}"):
             metrics = await self._invocation.http_get(url, "/metrics")
-            for line in metrics.decode(errors="replace").splitlines():
-                if line.startswith(active):
-                    return bool(float(line.removeprefix(active)))
+            with suppress(KeyError, ValueError):
+                return bool(parse_metrics(metrics.decode(errors="replace"))[active])
         raise OperationError(f"{quorum.url}/metrics does not say whether {member_id:x} still runs")
 
     async def _ask(self, cluster_id: int, ordinal: int, misses: dict[int, Miss]) -> Quorum | None:

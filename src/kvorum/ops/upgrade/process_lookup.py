@@ -17,7 +17,7 @@ from contextlib import suppress
 from dataclasses import dataclass
 from itertools import chain
 from pathlib import Path
-from typing import Final
+from typing import Final, NamedTuple
 
 from kvorum.ops.errors import OperationError
 from kvorum.proto.etcdserver_pb2 import Metadata
@@ -85,13 +85,13 @@ class Process:
     def _outside(self, path: Path) -> Path | None:
         """Return the path that a directory below its `root` has outside its container."""
         inside = Path("/", path.relative_to(self.directory / "root"))
-        candidates, own_mounts = [inside], _mounts(Path("/proc/self"))
-        for device, root, point in _mounts(self.directory):
+        candidates, own_mounts = [inside], read_mounts(Path("/proc/self"))
+        for device, root, point, _ in read_mounts(self.directory):
             if inside.is_relative_to(point):
                 on_device = root / inside.relative_to(point)
                 candidates += [
                     own_point / on_device.relative_to(own_root)
-                    for own_device, own_root, own_point in own_mounts
+                    for own_device, own_root, own_point, _ in own_mounts
                     if own_device == device and on_device.is_relative_to(own_root)
                 ]
         return next((one for one in candidates if os.path.exists(one) and one.samefile(path)), None)
@@ -160,11 +160,24 @@ def identities_with(flags: list[str]) -> list[str]:
     return identities
 
 
-def _mounts(directory: Path) -> list[tuple[str, Path, Path]]:
-    """Return the device, the path on it and the mount point of each mount of a process."""
-    lines = (directory / "mountinfo").read_bytes().splitlines()
-    rows = (map(_unescape, line.split(b" ")[2:5]) for line in lines)
-    return [(device, Path(root), Path(point)) for device, root, point in rows]
+class Mount(NamedTuple):
+    """A line of `mountinfo`."""
+
+    device: str
+    root: Path
+    """The path on the device."""
+    point: Path
+    filesystem: str
+
+
+def read_mounts(directory: Path) -> list[Mount]:
+    """Return the mounts of the process with this directory in /proc."""
+    mounts = []
+    for line in (directory / "mountinfo").read_bytes().splitlines():
+        fields = [_unescape(field) for field in line.split(b" ")]
+        device, root, point = fields[2:5]
+        mounts.append(Mount(device, Path(root), Path(point), fields[fields.index("-", 6) + 1]))
+    return mounts
 
 
 def _unescape(field: bytes) -> str:

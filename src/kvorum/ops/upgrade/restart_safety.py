@@ -17,7 +17,7 @@ from kvorum.ops.cluster_status import ClusterView, MemberView
 from kvorum.ops.command_line import flags_of
 from kvorum.ops.invocation import Invocation
 from kvorum.ops.upgrade.preflight import PreflightFinding, Unchecked, named
-from kvorum.ops.upgrade.process_lookup import Process, find_process
+from kvorum.ops.upgrade.process_lookup import Mount, Process, find_process, read_mounts
 from kvorum.ops.upgrade.settings import (
     CONFIG_FILE,
     Setting,
@@ -67,8 +67,13 @@ def check_restart(
             label, problem, "Repair the file, because the member reads it again when it restarts"
         )
         return
-    unit = unit_of(process) if process else None
-    on_disk = unit_settings(*unit) if unit else {}
+    on_disk: dict[str, Setting] = {}
+    if process and (unit := unit_of(process)):
+        try:
+            on_disk = unit_settings(*unit)
+        except ValueError as error:
+            problem = f"{unit[0]} or an environment file cannot be parsed: {str(error).lower()}"
+            yield Unchecked(label, problem, "Put the value in double quotes")
     if setting := forcing_setting(settings) or forcing_setting(on_disk):
         problem = f"with {setting.source}, a restart removes all other members"
         # Flags and variables may be taken from the running process, and a file is read again.
@@ -137,24 +142,19 @@ def _ephemeral_storage(process: Process, path: Path) -> str:
     if (process.directory / "ns/mnt").samefile("/proc/self/ns/mnt"):
         return ""
     inside = Path("/", path.relative_to(process.directory / "root"))
-    return ephemeral_mount((process.directory / "mountinfo").read_text(), inside)
+    return ephemeral_mount(read_mounts(process.directory), inside)
 
 
-def ephemeral_mount(mountinfo: str, path: Path) -> str:
-    """Return what kind of per-container storage `path` is on; empty if it outlasts a restart.
-
-    Source: proc_pid_mountinfo(5).
-    """
-    mounts = [line.split() for line in mountinfo.splitlines()]
+def ephemeral_mount(mounts: Sequence[Mount], path: Path) -> str:
+    """Return what kind of per-container storage `path` is on; empty if it outlasts a restart."""
     # Of two mounts at one point, the later hides the earlier.
-    above = [fields for fields in reversed(mounts) if path.is_relative_to(fields[4])]
+    above = [mount for mount in reversed(mounts) if path.is_relative_to(mount.point)]
     if not above:
         return ""
-    fields = max(above, key=lambda fields: len(fields[4]))
-    root, point, kind = fields[3], fields[4], fields[fields.index("-", 6) + 1]
-    if (point, kind) == ("/", "overlay"):
+    mount = max(above, key=lambda mount: len(mount.point.parts))
+    if (mount.point, mount.filesystem) == (Path("/"), "overlay"):
         return "the container's writable layer"
-    return next((text for mark, text in _EPHEMERAL.items() if mark in root), "")
+    return next((text for mark, text in _EPHEMERAL.items() if mark in str(mount.root)), "")
 
 
 @dataclass(frozen=True, slots=True)

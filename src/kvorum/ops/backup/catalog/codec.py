@@ -151,12 +151,17 @@ def _recipient(text: str) -> Any:
 
 def _identities(path: Path) -> list[Any]:
     age = _extra("pyrage")
+    not_utf8 = f"--age-identity {path} is not UTF-8; save it as UTF-8"
     try:
-        text = _decode(path.read_bytes())
+        text = path.read_text("utf-8-sig")
+    except UnicodeDecodeError:
+        raise ConfigError(not_utf8) from None
     except OSError as error:
         raise ConfigError(
             f"--age-identity {path}: {(error.strerror or str(error)).lower()}"
         ) from None
+    if "\0" in text:  # UTF-16 without a byte order mark
+        raise ConfigError(not_utf8)
     try:
         if "PRIVATE KEY" in text:
             return [age.ssh.Identity.from_buffer(text.encode())]
@@ -169,12 +174,3 @@ def _identities(path: Path) -> list[Any]:
         f"--age-identity {path} has no private key; pass the file with the private key that matches"
         " the --age-recipient of the backups"
     )
-
-
-def _decode(content: bytes) -> str:
-    """Return the text of a key file in any Unicode encoding. Windows PowerShell writes UTF-16.
-
-    Keys are ASCII, to which UTF-16 and UTF-32 add only zeros. Byte order marks, which are inside a
-    file that was joined from several, have no ASCII byte.
-    """
-    return content.replace(b"\0", b"").decode("ascii", errors="ignore")

@@ -65,7 +65,7 @@ def test_age_tool_reads_encrypted_file(key: tuple[str, Path]) -> None:
 
 
 @pytest.mark.parametrize("kind", ["age", "ssh"])
-def test_key_file_is_read_in_any_unicode_encoding(kind: str, key: tuple[str, Path]) -> None:
+def test_key_file_must_be_utf8(kind: str, key: tuple[str, Path]) -> None:
     recipient, path = key
     text = path.read_text().partition("\n")[2]
     if kind == "ssh":
@@ -76,7 +76,11 @@ def test_key_file_is_read_in_any_unicode_encoding(kind: str, key: tuple[str, Pat
     encodings = "utf-8", "utf-16-le", "utf-16-be", "utf-32-le", "utf-32-be"
     for encoding, mark, line_end in product(encodings, ("", "\ufeff"), ("\n", "\r\n")):
         path.write_bytes((mark + text.replace("\n", line_end)).encode(encoding))
-        assert unpacked(packed, "x.zst.age", path) == b"rows"
+        if encoding == "utf-8":
+            assert unpacked(packed, "x.zst.age", path) == b"rows"
+        else:
+            with pytest.raises(ConfigError, match="is not UTF-8; save it as UTF-8"):
+                unpacked(packed, "x.zst.age", path)
 
 
 def test_wrong_key_is_rejected(key: tuple[str, Path], tmp_path: Path) -> None:

@@ -5,12 +5,12 @@ from kvorum.ops.backup.catalog.layout import format_time, parse_time
 from tests.cases import for_each
 
 
-@for_each("zone", ["", "Z", "z", " UTC", "UTC", " utc\n", " GMT", " +0000 UTC", "+00:00"])
-def test_time_is_read_with_any_spelling_of_utc(zone):
+@for_each("zone", ["", "Z", "+00:00"])
+def test_time_in_utc_is_read(zone):
     assert format_time(parse_time(f"2020-01-04 13:20:09{zone}")) == "2020-01-04T13:20:09.000Z"
 
 
-@for_each("zone", [" CET", " +0100 UTC", " UTC+1"])
-def test_time_in_an_unknown_or_contradictory_zone_is_rejected(zone):
+@for_each("zone", [" UTC", " CET", " +0100 UTC", " UTC+1"])
+def test_time_with_the_name_of_a_zone_is_rejected(zone):
     with pytest.raises(ConfigError, match="must be like"):
         parse_time(f"2020-01-04 13:20:09{zone}")
