@@ -6,7 +6,7 @@ handler goes here, in the first lines of ours that run: what is imported next ta
 The kernel gives PID 1, a container's first process, only the signals that it has a handler for.
 There a command exits with 128 + the signal's number, which is how a shell reports that death.
 
-Source: pid_namespaces(7); PEP 538 and PEP 540, for `ignore_locale`.
+Source: pid_namespaces(7); PEP 540, for `ignore_locale`.
 """
 
 from __future__ import annotations
@@ -18,8 +18,6 @@ import sys
 TYPE_CHECKING = False  # see kvorum.cli.shared
 if TYPE_CHECKING:
     from typing import NoReturn
-
-_COERCED_LOCALES = ("C.UTF-8", "C.utf8", "UTF-8")
 
 
 def is_init() -> bool:
@@ -54,33 +52,16 @@ def ignore_locale() -> None:
     Python decodes them by the locale, whereas all our code encodes text as UTF-8. Only an option of
     the interpreter changes that, and the first line of a script that pip installs cannot have one.
     """
-    # In the C locale, Python sets LC_CTYPE for itself. Children must get only what the user set.
-    if os.environ.get("LC_CTYPE") in _COERCED_LOCALES and (given := _proc("environ")) is not None:
-        del os.environ["LC_CTYPE"]
-        for entry in given:
-            if entry.startswith(b"LC_CTYPE="):
-                os.environ["LC_CTYPE"] = os.fsdecode(entry.partition(b"=")[2])
     if sys.getfilesystemencoding() == "utf-8":
         return
+    python, *words = sys.orig_argv
     # A program that calls `main` with other arguments, or was read from stdin, cannot be repeated.
-    is_command = sys.argv[0] not in {"", "-"} and sys.argv[1:] == _last_words(len(sys.argv) - 1)
-    if is_command and sys.orig_argv[1:3] != ["-X", "utf8"]:
-        # In a multibyte locale such as GBK, Python cannot encode all that it has decoded.
-        python, *words = _proc("cmdline") or [*map(os.fsencode, sys.orig_argv)]
-        os.execv(sys.executable, [python, b"-X", b"utf8", *words])
-
-
-def _last_words(count: int) -> list[str]:
-    return sys.orig_argv[len(sys.orig_argv) - count :]
-
-
-def _proc(name: str) -> list[bytes] | None:
-    """Return the arguments or variables that this process was started with; None without /proc."""
-    try:
-        with open(f"/proc/self/{name}", "rb", buffering=0) as file:
-            return file.read().split(b"\0")[:-1]
-    except OSError:
-        return None
+    last_words = sys.orig_argv[len(sys.orig_argv) - len(sys.argv[1:]) :]
+    if sys.argv[0] not in {"", "-"} and sys.argv[1:] == last_words and words[:2] != ["-X", "utf8"]:
+        try:
+            os.execv(sys.executable, [python, "-X", "utf8", *words])
+        except UnicodeEncodeError:  # in a multibyte locale such as GBK
+            sys.exit("Error: this locale cannot encode an argument; set LC_ALL=C.UTF-8")
 
 
 # "-m": by `python -m kvorum.cli.etcdctl`. A program that imports us keeps the handler it has.

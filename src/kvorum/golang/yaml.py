@@ -10,7 +10,6 @@ Source: sigs.k8s.io/yaml 1.4.0; checked against etcd 3.6.
 from __future__ import annotations
 
 import base64
-import codecs
 import io
 import math
 import re
@@ -74,7 +73,7 @@ def load_yaml(content: bytes) -> Any:
     except yaml.MarkedYAMLError as error:
         raise _syntax_error(error) from None
     except yaml.reader.ReaderError as error:
-        raise _error(error.reason, _line_at(content, error.position)) from None
+        raise _error(error.reason, content.count(b"\n", 0, error.position) + 1) from None
     except (yaml.YAMLError, UnicodeError) as error:
         raise _error(str(error), builder.line) from None
     except RecursionError:
@@ -186,11 +185,6 @@ def _syntax_error(error: yaml.MarkedYAMLError) -> YamlError:
             go_line = mark.line + isinstance(error, yaml.scanner.ScannerError)
             return _error(str(error.problem), mark.line + 1, prefix=f"yaml: line {go_line}: ")
     return _error(str(error.problem), 1)
-
-
-def _line_at(content: bytes, offset: int) -> int:
-    is_utf16 = content.startswith((codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE))
-    return content[:offset].decode("utf-16" if is_utf16 else "utf-8", "replace").count("\n") + 1
 
 
 def _error(problem: str, line: int, prefix: str = "yaml: ") -> YamlError:

@@ -44,4 +44,4 @@ def _now(stamp: Stamp) -> str | float:
     now = datetime.now(UTC)
     if stamp is Stamp.SECONDS:
         return now.timestamp()
-    return now.strftime("%Y-%m-%dT%H:%M:%S.") + f"{now.microsecond // 1000:03d}Z"
+    return now.isoformat(timespec="milliseconds").replace("+00:00", "Z")

@@ -6,13 +6,10 @@ Surrounding whitespace is stripped, as in stock etcdctl: a pipe may add a newlin
 from __future__ import annotations
 
 import os
-import select
 import signal
-import sys
-from collections.abc import Callable
 
 from kvorum.cli.shared.exits import bad_args
-from kvorum.cli.shared.stdio import read_stdin, stdin, write_text
+from kvorum.cli.shared.stdio import stdin, write_text
 from kvorum.golang.quote import to_text
 
 
@@ -21,51 +18,26 @@ def prompt_password(prompt: str) -> str:
 
     Ctrl-C still kills the process by its signal, but only after the terminal has been restored.
     """
-    if sys.platform == "win32":
-        from getpass import getpass  # noqa: PLC0415
+    if not os.isatty(0):
+        write_text(prompt)
+        password = read_piped()
+        write_text("\n")
+        return password
+    from getpass import getpass  # noqa: PLC0415 - rarely needed
 
-        return getpass(prompt).strip() if os.isatty(0) else _prompt(prompt, read_piped)
-    import termios  # noqa: PLC0415 - rarely needed
-
-    try:
-        before = termios.tcgetattr(0)
-    except termios.error:  # no terminal
-        return _prompt(prompt, read_piped)
-    silent = [*before]
-    silent[3] &= ~termios.ECHO
     handler = signal.signal(signal.SIGINT, signal.default_int_handler)
     try:
-        termios.tcsetattr(0, termios.TCSADRAIN, silent)
-        return _prompt(prompt, _read_typed)
+        return getpass(prompt).strip()
+    except EOFError:
+        return ""
+    except UnicodeDecodeError:
+        raise bad_args("the password is not valid UTF-8") from None
     except KeyboardInterrupt:
-        pass
-    finally:
-        termios.tcsetattr(0, termios.TCSADRAIN, before)
         signal.signal(signal.SIGINT, handler)
-    signal.raise_signal(signal.SIGINT)
-    raise KeyboardInterrupt
-
-
-def _prompt(prompt: str, read: Callable[[], str]) -> str:
-    write_text(prompt)
-    password = read()
-    write_text("\n")
-    return password
-
-
-def _read_typed() -> str:
-    """Return the terminal's next line; at EOF, what there is of it.
-
-    Python runs a signal's handler between bytecodes. A signal that arrives just before a blocking
-    read does not interrupt it, so Ctrl-C would have no effect until Enter. Hence the timeout.
-    """
-    line = bytearray()
-    while not line.endswith(b"\n"):
-        if select.select([0], [], [], 0.1)[0]:
-            if not (byte := read_stdin(1)):
-                break
-            line += byte
-    return to_text(bytes(line)).strip()
+        signal.raise_signal(signal.SIGINT)
+        raise
+    finally:
+        signal.signal(signal.SIGINT, handler)
 
 
 def prompt_new_password(user: str) -> str:

@@ -30,15 +30,14 @@ def start_bound_child(
 ) -> subprocess.Popen[bytes]:
     """Start `command` in a new session. It gets SIGKILL when this process ends."""
     started: Future[subprocess.Popen[bytes]] = Future()
-    # Latin-1 carries any bytes through JSON, whatever the launcher's locale is.
-    words = [os.fsencode(word).decode("latin-1") for word in command]
-    order = json.dumps([os.getpid(), words, env.get("LC_CTYPE")])
+    order = json.dumps([os.getpid(), command])
+    utf8_mode = int(sys.getfilesystemencoding() == "utf-8")  # so that it encodes `command` as we do
 
     def be_parent() -> None:
         # For the kernel the parent is a thread, and the caller's may end long before its process.
         try:
             process = subprocess.Popen(
-                [sys.executable, "-I", "-S", __file__],
+                [sys.executable, "-X", f"utf8={utf8_mode}", "-I", "-S", __file__],
                 stdin=subprocess.DEVNULL,
                 stdout=output,
                 stderr=output,
@@ -57,20 +56,17 @@ def start_bound_child(
 
 
 def _launch() -> None:
-    parent, command, locale = json.loads(os.environ.pop(_ORDER))
-    os.environ.pop("LC_CTYPE", None)  # in the C locale, Python has set it
-    os.environ.update({} if locale is None else {"LC_CTYPE": locale})
+    parent, command = json.loads(os.environ.pop(_ORDER))
     if ctypes.CDLL(None, use_errno=True).prctl(PR_SET_PDEATHSIG, ctypes.c_ulong(signal.SIGKILL)):
         sys.exit(f"prctl: {os.strerror(ctypes.get_errno())}")
     if os.getppid() != parent:
         sys.exit("the parent has already ended")
     for number in (signal.SIGPIPE, signal.SIGXFSZ):  # Python ignores them, and that is inherited
         signal.signal(number, signal.SIG_DFL)
-    words = [word.encode("latin-1") for word in command]
     try:
-        os.execvp(words[0], words)
+        os.execvp(command[0], command)
     except OSError as error:
-        sys.exit(f"{os.fsdecode(words[0])}: {error.strerror}")
+        sys.exit(f"{command[0]}: {error.strerror}")
 
 
 if __name__ == "__main__":

@@ -5,9 +5,9 @@ The endpoints of the client port are in `rpc.endpoints`, those of the peer port 
 
 from __future__ import annotations
 
-import time
 from collections.abc import Awaitable, Callable
 from dataclasses import dataclass
+from email.utils import formatdate
 from http import HTTPStatus
 from typing import Final
 from urllib.parse import parse_qs, urlsplit
@@ -16,8 +16,6 @@ from kvorum.http2.headers import Headers
 
 TEXT: Final = "text/plain; charset=utf-8"
 JSON: Final = "application/json"
-DATE: Final = "%a, %d %b %Y %H:%M:%S GMT"
-"""Format of the `Date` header, which `kvorum doctor` uses to detect clock skew."""
 CLIENT_CLOSED_REQUEST: Final = 499
 """Nonstandard; grpc-gateway 2 uses it for cancelled calls."""
 
@@ -73,7 +71,7 @@ class HttpResponse:
         """The response's own headers. An empty content type is omitted."""
         kind = [("content-type", self.content_type)] if self.content_type else []
         length = [] if self.status == 204 else [("content-length", str(len(self.body)))]
-        return [*kind, *length, ("date", time.strftime(DATE, time.gmtime())), *self.extra]
+        return [*kind, *length, ("date", formatdate(usegmt=True)), *self.extra]
 
 
 def phrase(status: int) -> str:

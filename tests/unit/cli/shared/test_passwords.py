@@ -9,13 +9,14 @@ import signal
 import subprocess
 import sys
 import termios
-from collections.abc import Iterator, Sequence
-from contextlib import closing
+from collections.abc import Iterator
+from pathlib import Path
 
 import pytest
 
 from tests.servers import server_environment
 from tests.unit.cli.etcdctl.test_program import etcdctl
+from tests.waiting import wait_until
 
 DEADLINE_S = 60.0
 
@@ -23,10 +24,10 @@ DEADLINE_S = 60.0
 class Terminal:
     """An `etcdctl user add ann` that is started on a terminal."""
 
-    def __init__(self, program: Sequence[str] = ("-m", "kvorum.cli.etcdctl")) -> None:
+    def __init__(self) -> None:
         self._master, self._slave = pty.openpty()
         self.process = subprocess.Popen(
-            [sys.executable, *program, "user", "add", "ann"],
+            ["setsid", "--ctty", sys.executable, "-m", "kvorum.cli.etcdctl", "user", "add", "ann"],
             stdin=self._slave,
             stdout=self._slave,
             stderr=subprocess.PIPE,
@@ -76,25 +77,22 @@ def test_password_is_prompted_twice_without_echo(terminal: Terminal) -> None:
 def test_ctrl_c_restores_terminal_mode(terminal: Terminal) -> None:
     terminal.read_until(b"Password of ann: ")
     assert not terminal.echoes
+    # Python would notice a signal that arrives just before the read only after it.
+    status = Path(f"/proc/{terminal.process.pid}/status")
+    wait_until(lambda: "sleeping" in status.read_text(), "it reads")
     terminal.process.send_signal(signal.SIGINT)
     assert terminal.process.wait(DEADLINE_S) == -signal.SIGINT
     assert terminal.echoes
 
 
-def test_sigint_that_does_not_interrupt_the_read_ends_the_prompt() -> None:
-    """As one that arrives just before the read: `interrupt_main` only schedules the handler."""
-    program = (
-        "import _thread, runpy, signal;"
-        "signal.pthread_sigmask(signal.SIG_BLOCK, [signal.SIGUSR1]);"
-        "_thread.start_new_thread("
-        "lambda: (signal.sigwait([signal.SIGUSR1]), _thread.interrupt_main()), ());"
-        "runpy.run_module('kvorum.cli.etcdctl', run_name='__main__')"
-    )
-    with closing(Terminal(("-c", program))) as terminal:
-        terminal.read_until(b"Password of ann: ")
-        terminal.process.send_signal(signal.SIGUSR1)
-        assert terminal.process.wait(DEADLINE_S) == -signal.SIGINT
-        assert terminal.echoes
+@pytest.mark.parametrize(
+    ("typed", "error"), [(b"\x04", b"empty password"), (b"\xff\n", b"is not valid UTF-8")]
+)
+def test_unusable_input_is_a_usage_error(terminal: Terminal, typed: bytes, error: bytes) -> None:
+    terminal.read_until(b"Password of ann: ")
+    terminal.type(typed)
+    assert error in terminal.process.communicate(timeout=DEADLINE_S)[1]
+    assert (terminal.process.returncode, terminal.echoes) == (128, True)
 
 
 def test_empty_stdin_password_is_rejected() -> None:

@@ -16,10 +16,12 @@ from kvorum import Etcd
 from kvorum.ops.local.child import start_bound_child
 from tests.servers import server_environment, start_server
 
-# Latin-1; UTF-8; what glibc's GBK decodes and Python's cannot encode; a surrogate in UTF-8.
+# Latin-1; UTF-8; a control character; a surrogate in UTF-8.
 ODD = b"caf\xe9 Z\xc3\xbcrich \x80 \xed\xa0\x80."
-BUILT = ("en_US.ISO-8859-1", "zh_CN.GBK")
+LATIN_1, GBK = BUILT = ("en_US.ISO-8859-1", "zh_CN.GBK")
 ASCII = {"LC_ALL": "C", "PYTHONUTF8": "0"}
+PYTHONS_OWN = {b"LC_CTYPE": b""}
+"""Python sets it in the C locale (PEP 538)."""
 LOCALES = [
     ASCII,
     {},
@@ -27,7 +29,7 @@ LOCALES = [
         pytest.param(variables, marks=pytest.mark.slow)
         for variables in ({"LC_CTYPE": "C"}, {"LC_CTYPE": "C.UTF-8"}, {"LANG": "missing"})
     ),
-    *(pytest.param({"LANG": name}, marks=pytest.mark.integration) for name in BUILT),
+    pytest.param({"LANG": LATIN_1}, marks=pytest.mark.integration),
 ]
 
 
@@ -68,14 +70,21 @@ def test_put_stores_the_bytes_of_its_arguments(etcdctl, env, server):
         assert etcd.delete(ODD)
 
 
-def test_child_gets_its_arguments_and_only_the_users_variables(env, server):
+@pytest.mark.integration
+@pytest.mark.parametrize("env", [{"LANG": GBK}], indirect=True, ids=str)
+def test_argument_that_the_locale_cannot_encode_is_rejected(env):
+    done = run(script("etcdctl"), "get", b"\x80", env=env)  # only glibc's GBK has this character
+    assert (done.returncode, b"set LC_ALL=C.UTF-8" in done.stderr) == (1, True)
+
+
+def test_child_gets_its_arguments_and_variables(env, server):
     given = {os.fsencode(name): os.fsencode(value) for name, value in env.items()} | {b"ODD": ODD}
     lock = (script("etcdctl"), f"--endpoints={server.target}", "lock", ODD)
     lines = run(*lock, "--", "env", b"WORD=" + ODD, env=given).stdout.splitlines()
     received = dict(line.split(b"=", 1) for line in lines)
     assert received.pop(b"ETCD_LOCK_KEY").startswith(ODD + b"/")
     del received[b"ETCD_LOCK_REV"]
-    assert received == given | {b"WORD": ODD}
+    assert received | PYTHONS_OWN == given | {b"WORD": ODD} | PYTHONS_OWN
 
 
 @pytest.mark.parametrize("program", ["etcdutl", "kvorum"])
@@ -110,11 +119,12 @@ def test_member_serves_with_a_name_and_a_token_that_are_not_utf8(version):
         assert flags[0] in json.loads(member.request("/debug/vars").text)["cmdline"]
 
 
-def test_bound_child_gets_its_arguments_and_only_the_given_variables(env, tmp_path):
+def test_bound_child_gets_its_arguments_and_the_given_variables(env, tmp_path):
     with (tmp_path / "output").open("wb") as output:
         start_bound_child(["env", os.fsdecode(b"WORD=" + ODD)], env, output).wait()
-    wanted = {os.fsencode(f"{name}={value}") for name, value in env.items()} | {b"WORD=" + ODD}
-    assert {*(tmp_path / "output").read_bytes().splitlines()} == wanted
+    wanted = {os.fsencode(name): os.fsencode(value) for name, value in env.items()}
+    received = dict(line.split(b"=", 1) for line in (tmp_path / "output").read_bytes().splitlines())
+    assert received | PYTHONS_OWN == wanted | {b"WORD": ODD} | PYTHONS_OWN
 
 
 def test_program_that_calls_main_with_other_arguments_is_not_repeated():
