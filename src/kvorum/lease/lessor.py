@@ -93,7 +93,6 @@ class Lessor:
         *,
         delete_keys: Callable[[Sequence[bytes]], None] | None = None,
         checkpoint_interval_s: float | None = CHECKPOINT_INTERVAL_S,
-        checkpoint_persist: bool = False,
         retry_s: float = RETRY_S,
     ) -> None:
         """Load the leases from `backend`, as a follower.
@@ -105,15 +104,12 @@ class Lessor:
             delete_keys: deletes a revoked lease's keys from the store, in one revision.
             checkpoint_interval_s: the interval at which an unrenewed lease's remaining TTL is
                 checkpointed; None disables checkpoints.
-            checkpoint_persist: also write checkpoints to the lease's row, so that they outlive
-                their Raft entry.
             retry_s: see `RETRY_S`.
 
         Raises:
             CorruptionError: the bucket has an invalid row.
         """
         assert min_ttl_s > 0
-        self.checkpoint_persist = checkpoint_persist
         self.delete_keys = delete_keys
         self._clock = clock
         self._min_ttl_s = min_ttl_s
@@ -193,18 +189,18 @@ class Lessor:
         self._checkpoints.trim(len(self._leases))
         self._revoked_total += 1
 
-    def checkpoint(self, lease_id: int, remaining_s: int, *, persist: bool = False) -> None:
+    def checkpoint(self, lease_id: int, remaining_s: int) -> None:
         """Record the remaining TTL for a future leader; 0 means the full TTL.
 
-        With `persist` the row is written even without `checkpoint_persist`.
+        It is always stored. A leader that had forgotten it in a restart would renew the lease
+        without a reset, and its successor would end the lease early.
 
         Raises:
             LeaseNotFoundError: the lease does not exist.
         """
         lease = self._lease(lease_id)
         lease.remaining_s = max(remaining_s, 0)
-        if persist or self.checkpoint_persist:
-            self._backend.put(LEASE, lease_key(lease_id), lease.encode())
+        self._backend.put(LEASE, lease_key(lease_id), lease.encode())
         if self.is_leader:
             now = self._clock()
             if lease.remaining_s and lease.expiry - now > lease.remaining_s:

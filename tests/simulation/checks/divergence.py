@@ -119,11 +119,10 @@ def _leases(state: State, model: Model, expected: Summary) -> Comparisons:
     yield (
         "stored leases",
         {one.ID: (one.TTL, one.RemainingTTL) for one in stored},
-        {one: (times[one].ttl_s, times[one].stored_checkpoint_s) for one in times},
+        {one: (times[one].ttl_s, times[one].checkpoint_s) for one in times},
     )
     for one in leases:
-        if one.remaining_s != times[one.id].stored_checkpoint_s:  # as after a restart
-            yield f"checkpoint of lease {one.id}", one.remaining_s, times[one.id].checkpoint_s
+        yield f"checkpoint of lease {one.id}", one.remaining_s, times[one.id].checkpoint_s
 
 
 def ended_tokens(store: AuthStore, expected: Auth) -> Comparisons:

@@ -155,13 +155,13 @@ class Leases:
         The previous leader may have applied the reset too, and answered the renewal.
         """
 
-        def checked(lessor: Lessor, lease_id: int, remaining_s: int, **options: bool) -> None:
+        def checked(lessor: Lessor, lease_id: int, remaining_s: int) -> None:
             lease = lessor._leases.get(lease_id)
             is_reset = lease is not None and lessor.is_leader and not remaining_s
             due_s = lessor._promoted_at + lease.ttl - ROUNDING_S if is_reset else None
             if is_reset and lease.expiry < due_s:
                 self._kernel.reach(LATE_RESET)
-            checkpoint(lessor, lease_id, remaining_s, **options)
+            checkpoint(lessor, lease_id, remaining_s)
             is_kept = not is_reset or lease.expiry >= due_s
             self._kernel.check(is_kept, "lease would end early", lambda: f"{lease}, after a reset")
 

@@ -355,14 +355,13 @@ def test_checkpoints_can_be_disabled() -> None:
         assert b.lessor.statistics().heap_entries == 1
 
 
-@pytest.mark.parametrize("persist", [False, True])
-def test_persisted_checkpoint_survives_restart(persist: bool) -> None:
-    with harness(checkpoint_persist=persist) as b:
+def test_persisted_checkpoint_survives_restart() -> None:
+    with harness() as b:
         b.lessor.grant(1, 1_000)
         b.lessor.checkpoint(1, 700)
         b.restart()
         b.lessor.promote(0)
-        assert b.remaining(1) == (700 if persist else 1_000)
+        assert b.remaining(1) == 700
 
 
 # --- restarts

@@ -120,7 +120,6 @@ class State:
             options.lease_ttl_s_min,
             delete_keys=self._delete_keys,
             checkpoint_interval_s=options.lease_checkpoint_interval_s,
-            checkpoint_persist=options.lease_checkpoint_persist,
         )
         self._open_users(options, emulates_36=rules is V3_6)
         self._open_store(options, rules, opened.directories.snap / saved_index.NAME)
@@ -191,9 +190,9 @@ class State:
         return cluster.member(self.member_id) is not None or cluster.is_removed(self.member_id)
 
     def is_strict(self) -> bool:
-        """Return whether NOSPACE covers nested puts, and lease checkpoints are stored, as in 3.6.
+        """Return whether NOSPACE covers nested puts, as in 3.6.
 
-        The cluster version decides, because it is replicated. While it is unset, both hold.
+        The cluster version decides, because it is replicated. While it is unset, it does.
         """
         return self.cluster.is_at_least(STRICT_SINCE)
 
