@@ -10,17 +10,19 @@ from functools import cache
 import grpc
 import pytest
 
+from kvorum.client import Client, TlsOptions
+from kvorum.errors import PermissionDeniedError
 from kvorum.proto import rpc_pb2 as rpc
 from kvorum.tls.authority import Usage
 from tests.certificates import Certificates, Pair
-from tests.interop.auth_matrix import CALLERS, Step, Target, steps
+from tests.interop.auth_matrix import CALLERS, PASSWORD, Step, Target, steps
 from tests.interop.test_auth_matrix import Answers, differences
 from tests.servers import Server, free_port, start_server
 from tests.stock import require_stock_35, require_stock_36
 from tests.waiting import wait_until
 
 UNKNOWN = "unknown"
-NAMES = {name: CALLERS.index(name) for name in ("nobody", "reader", "both")} | {UNKNOWN: 0}
+NAMES = {name: CALLERS.index(name) for name in ("nobody", "reader", "both")} | {UNKNOWN: 0, "": 1}
 ODD_NAMES = ("ROOT", "root ", "root\0", "nobody\nroot", "root,O=x", '{"user":"root"}', "rööt")
 GET = Step("", "/etcdserverpb.KV/Range", rpc.RangeRequest(key=b"a1"), rpc.RangeResponse)
 RANGE = '{"key": "YTE="}'
@@ -107,6 +109,20 @@ def test_cert_auth_yields_to_token_and_is_ignored_by_gateway(
         context.load_cert_chain(*pair_of("root", certificates))
         assert PASSED_OVER in server.request("/v3/kv/range", RANGE, tls=context).text
         assert "etcdserver" in server.request("/version", tls=context).text
+
+
+async def test_client_with_a_certificate_logs_in_once_auth_is_enabled(certificates):
+    """Its call without a token is denied, rather than told that the user name is empty."""
+    pair = pair_of("", certificates)
+    tls = TlsOptions(ca_file=str(certificates.ca), cert_file=str(pair.cert), key_file=str(pair.key))
+    with secured("kvorum", certificates) as (server, root):
+        root.auth("AuthDisable")
+        async with Client([server.secure_url], tls=tls, user="reader", password=PASSWORD) as client:
+            await client.kv.get(b"b1")
+            root.auth("AuthEnable")
+            assert (await client.kv.get(b"a1")).kvs
+            with pytest.raises(PermissionDeniedError):
+                await client.kv.get(b"b1")
 
 
 def test_cert_names_no_user_without_client_cert_auth(

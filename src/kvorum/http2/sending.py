@@ -53,7 +53,8 @@ class Sender:
         self.output: list[bytes | memoryview] = []
         self.remote = ""
         """The client's address, for the server log."""
-        self.common_name = b""
+        self.common_name: bytes | None = None
+        """From the client's verified certificate; None without one."""
         """Common name of the client's verified certificate, if any."""
         self.arrived_s = float("inf")
         """When the input that is being parsed was read, if the owner records that."""

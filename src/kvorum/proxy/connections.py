@@ -59,14 +59,14 @@ class ProxyCallers:
         self._streams = streams
         self._callers: dict[tuple[bytes | None, bool], Caller] = {}
 
-    def user(self, headers: Headers, common_name: bytes) -> bytes:
+    def user(self, headers: Headers, common_name: bytes | None) -> bytes:
         """Return no user: only the members can resolve a token."""
         return b""
 
-    def unary(self, path: str, headers: Headers, common_name: bytes) -> UnaryMethod:
+    def unary(self, path: str, headers: Headers, common_name: bytes | None) -> UnaryMethod:
         return partial(self._unary[path], self._caller(headers))
 
-    def stream(self, path: str, headers: Headers, common_name: bytes) -> StreamMethod:
+    def stream(self, path: str, headers: Headers, common_name: bytes | None) -> StreamMethod:
         return partial(self._streams[path], self._caller(headers))
 
     def _caller(self, headers: Headers) -> Caller:

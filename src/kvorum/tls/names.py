@@ -85,6 +85,10 @@ def is_uri(text: str) -> bool:
     )
 
 
+UNVERIFIED: Final = PeerIdentity()
+"""Of a peer without a verified certificate. Compare with `is`: a certificate may have no names."""
+
+
 def names_to_look_up(holder: PeerIdentity, address: str) -> tuple[str, ...]:
     """Check a peer's address against its certificate, without DNS.
 

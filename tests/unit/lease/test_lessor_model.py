@@ -175,9 +175,7 @@ class Run:
 @settings(max_examples=300)
 @given(steps=st.lists(steps, max_size=50))
 def test_lessor_matches_model(steps: list[tuple[Any, ...]]) -> None:
-    with harness(
-        leader=False, checkpoint_interval_s=INTERVAL_S, retry_s=RETRY_S
-    ) as b:
+    with harness(leader=False, checkpoint_interval_s=INTERVAL_S, retry_s=RETRY_S) as b:
         run = Run(b)
         for step in steps:
             run.step(*step)

@@ -189,6 +189,16 @@ async def test_input_of_a_new_client_keeps_the_window_shut(member, polls, where)
     await all_answered(waiting)
 
 
+async def test_input_of_a_client_that_does_not_read_keeps_nobody_waiting(member):
+    _, waiting = await member.queue(1)
+    connection = next(iter(member.listener.connections))
+    connection.pause_writing()
+    queued = connection._queued = QueuedInput()
+    member.listener.intake.put(queued, b"request", 0.0)
+    member.is_behind = False
+    await all_answered(waiting)
+
+
 async def test_poll_looks_at_a_bounded_number_of_clients(monkeypatch):
     for clock in ("monotonic_s", "cpu_s"):
         monkeypatch.setattr(admission, clock, lambda: 0.0)

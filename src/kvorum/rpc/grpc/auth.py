@@ -16,10 +16,16 @@ from functools import partial
 from typing import Any, Final, Generic, Protocol, TypeVar
 
 from kvorum.clock import monotonic_s
-from kvorum.errors import Code, StatusError, TooManyRequestsError, WireError
+from kvorum.errors import TooManyRequestsError, WireError
 from kvorum.http2.headers import Headers
 from kvorum.rpc.grpc.calls import Call, StreamMethod, UnaryMethod
-from kvorum.server.interfaces.clients import AuthGate, AuthState, CallerResolver, GatedApi
+from kvorum.server.interfaces.clients import (
+    AuthGate,
+    AuthState,
+    CallerResolver,
+    GatedApi,
+    reopen_error,
+)
 from kvorum.server.interfaces.coroutines import cancel_and_forget
 
 TOKEN: Final = b"token"
@@ -38,6 +44,8 @@ HELD_MAX: Final = 100
 """Messages that a stream may queue while this member catches up with the Raft log."""
 
 ApiT = TypeVar("ApiT", bound=GatedApi)
+_MethodKey = tuple[str, bytes | None, bytes | None]
+"""The path, the token and the common name."""
 
 
 class CallersMethods(Protocol):
@@ -45,9 +53,9 @@ class CallersMethods(Protocol):
 
     by_certificate: bool
 
-    def user(self, headers: Headers, common_name: bytes) -> bytes: ...
-    def unary(self, path: str, headers: Headers, common_name: bytes) -> UnaryMethod: ...
-    def stream(self, path: str, headers: Headers, common_name: bytes) -> StreamMethod: ...
+    def user(self, headers: Headers, common_name: bytes | None) -> bytes: ...
+    def unary(self, path: str, headers: Headers, common_name: bytes | None) -> UnaryMethod: ...
+    def stream(self, path: str, headers: Headers, common_name: bytes | None) -> StreamMethod: ...
 
 
 class Callers(Generic[ApiT]):
@@ -72,21 +80,21 @@ class Callers(Generic[ApiT]):
         self._port = port
         self._unary = unary
         self._streams = streams
-        self._methods: OrderedDict[tuple[str, bytes | None, bytes], UnaryMethod] = OrderedDict()
+        self._methods: OrderedDict[_MethodKey, UnaryMethod] = OrderedDict()
         self._cached_s: deque[float] = deque()
         """When each of `_methods` was cached."""
 
-    def user(self, headers: Headers, common_name: bytes) -> bytes:
+    def user(self, headers: Headers, common_name: bytes | None) -> bytes:
         """Return the name of the authenticated user, or empty if there is none."""
         return self._port.caller(token_of(headers), self._name(headers, common_name)).user
 
-    def unary(self, path: str, headers: Headers, common_name: bytes) -> UnaryMethod:
+    def unary(self, path: str, headers: Headers, common_name: bytes | None) -> UnaryMethod:
         """Return the unary method at `path`, bound to the caller.
 
         Args:
             path: must exist.
             headers: the request headers.
-            common_name: from the client's certificate; empty without one.
+            common_name: from the client's certificate; None without one.
         """
         token = token_of(headers)
         name = self._name(headers, common_name)
@@ -101,7 +109,7 @@ class Callers(Generic[ApiT]):
             self._cache((path, token, name), method)
         return method
 
-    def _cache(self, key: tuple[str, bytes | None, bytes], method: UnaryMethod) -> None:
+    def _cache(self, key: _MethodKey, method: UnaryMethod) -> None:
         now_s = monotonic_s()
         self._methods[key] = method
         self._cached_s.append(now_s)
@@ -114,10 +122,10 @@ class Callers(Generic[ApiT]):
         response = method(request, raw)
         return await response if inspect.isawaitable(response) else response
 
-    def _api(self, token: bytes | None, name: bytes) -> ApiT:
+    def _api(self, token: bytes | None, name: bytes | None) -> ApiT:
         return self._port.api(partial(self._port.caller, token, name), token)
 
-    def stream(self, path: str, headers: Headers, common_name: bytes) -> StreamMethod:
+    def stream(self, path: str, headers: Headers, common_name: bytes | None) -> StreamMethod:
         """Return the streaming method at `path`, bound to the caller."""
         token, name = token_of(headers), self._name(headers, common_name)
         api = self._api(token, name)
@@ -126,17 +134,17 @@ class Callers(Generic[ApiT]):
         login = self._port.wait_linearizable if is_late else None
         return lambda call: GuardedStream(method, call, api.access, path, login)
 
-    def _name(self, headers: Headers, common_name: bytes) -> bytes:
-        if not common_name or not self.by_certificate:
-            return b""
-        return b"" if any(name == GATEWAY_HEADER for name, _ in headers) else common_name
+    def _name(self, headers: Headers, common_name: bytes | None) -> bytes | None:
+        if common_name is None or not self.by_certificate:
+            return None
+        return None if any(name == GATEWAY_HEADER for name, _ in headers) else common_name
 
 
 class OpenStream:
     """A streaming call that started while authentication was disabled.
 
-    Once authentication is enabled the stream stays open, but its next message fails with
-    UNAVAILABLE. Client libraries then reopen it by themselves, and are authenticated.
+    Once authentication is enabled its next message fails with UNAVAILABLE. Client libraries then
+    reopen it by themselves, and are authenticated. `WatchPermissions` ends one that has watchers.
     """
 
     __slots__ = ("_handler", "_users")
@@ -147,8 +155,7 @@ class OpenStream:
 
     def message(self, request: Any) -> None:
         if self._users.enabled:
-            text = "etcdserver: authentication was enabled; reopen the stream"
-            raise StatusError(Code.UNAVAILABLE, text)
+            raise reopen_error()
         self._handler.message(request)
 
     def half_closed(self) -> None:

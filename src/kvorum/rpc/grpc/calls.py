@@ -136,7 +136,7 @@ class CallServer:
         self.fast_parsers: FastParsers = {}
         """Fast-path request parsers, for methods that do not need protobuf messages."""
 
-    def method_of(self, path: str, headers: Headers, common_name: bytes) -> UnaryMethod:
+    def method_of(self, path: str, headers: Headers, common_name: bytes | None) -> UnaryMethod:
         """Return the unary method at `path`, bound to the caller. Used when auth is enabled."""
         raise NotImplementedError
 
@@ -419,7 +419,7 @@ class StreamCall:
 def client_of(stream: Stream, headers: Headers) -> Client:
     """Describe the client of a call on `stream`."""
     connection = stream.connection
-    return Client(connection.remote, headers, connection.common_name)
+    return Client(connection.remote, headers, connection.common_name or b"")
 
 
 def buffer_limit_error() -> StatusError:

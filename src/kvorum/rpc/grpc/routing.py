@@ -134,14 +134,14 @@ class GrpcApp(CallServer):
         """Return the client's user name, or empty while authentication is disabled."""
         if not self.auth_state.enabled:
             return b""
-        return self._callers.user(client.headers, client.common_name)
+        return self._callers.user(client.headers, client.common_name or None)
 
-    def method_of(self, path: str, headers: Headers, common_name: bytes) -> UnaryMethod:
+    def method_of(self, path: str, headers: Headers, common_name: bytes | None) -> UnaryMethod:
         method = self._callers.unary(path, headers, common_name)
         return method if self._guard is None else self._guard.unary(method)
 
     def _stream_of(
-        self, method: StreamMethod, path: str, headers: Headers, common_name: bytes = b""
+        self, method: StreamMethod, path: str, headers: Headers, common_name: bytes | None = None
     ) -> StreamMethod:
         """Bind the streaming method at `path` to its caller. `method` serves while auth is off."""
         if not self.auth_state.enabled:
@@ -156,7 +156,7 @@ class GrpcApp(CallServer):
             return None
         kind, method, metrics = registered
         if self.auth_state.enabled:
-            method = self.method_of(path, headers, b"")
+            method = self.method_of(path, headers, None)
         counted = counted_unary(method, metrics, self.as_wire_error)
         return kind, traced_unary(counted, self._tracer, path) if self._tracer else counted
 

@@ -36,7 +36,7 @@ class Http2Exchange:
             _field(headers, b":path"),
             tuple(headers),
             is_secure=is_secure,
-            common_name=stream.connection.common_name.decode(),
+            common_name=(stream.connection.common_name or b"").decode(),
         )
         self._stream: Stream | None = stream
         self._is_head = request.method == "HEAD"

@@ -9,6 +9,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
+from kvorum.errors import WireError
 from kvorum.proto.rpc_pb2 import WatchRequest
 from kvorum.rpc.grpc.routing import Call, StreamMethods
 from kvorum.rpc.services.watch_batches import Batcher
@@ -32,6 +33,9 @@ class Watching:
 
     def send_parts(self, parts: Sequence[bytes | memoryview]) -> bool:
         return self._batcher.send_parts(self._call, parts)
+
+    def fail(self, error: WireError) -> None:
+        self._call.finish(error)
 
     def message(self, request: WatchRequest) -> None:
         self._stream.handle(request)

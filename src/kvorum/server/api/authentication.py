@@ -35,9 +35,9 @@ class Authenticator:
             raise NoLeaderError
         await self._parts.reads.wait_linearizable()
 
-    def caller(self, token: bytes | None, common_name: bytes) -> Caller:
+    def caller(self, token: bytes | None, common_name: bytes | None) -> Caller:
         if token is None:
-            return _known(common_name)
+            return _known(common_name or b"", has_certificate=common_name is not None)
         if self._jwt_tokens is not None:
             auth_info = self._jwt_tokens.info(token)
             if auth_info is None or self._state.auth.is_logged_out(*auth_info):

@@ -67,6 +67,10 @@ class Access(AuthGate, Protocol):
 
     def watch_refusal(self, request: WatchCreateRequest) -> str | None: ...
 
+    def user_name(self) -> bytes:
+        """Return the name of the caller's user. Empty without one, or once the token has ended."""
+        ...
+
     def without_token(self) -> Access:
         """Return the access of the caller's user, which outlasts the caller's token."""
         ...
@@ -96,6 +100,9 @@ class OpenAccess:
 
     def watch_refusal(self, request: WatchCreateRequest) -> str | None:
         return None
+
+    def user_name(self) -> bytes:
+        return b""
 
     def without_token(self) -> Access:
         return self
@@ -141,10 +148,10 @@ class CallerAccess:
     # The caller: see `rbac_policy.Subject`.
 
     def auth_info(self) -> AuthInfo:
-        user, revision, is_known = self._caller()
+        user, revision, is_known, has_certificate = self._caller()
         if not is_known and self.auth.enabled:  # else all tokens were invalidated
             raise InvalidAuthTokenError
-        if not user:
+        if not (user or has_certificate):
             return ANONYMOUS
         identity = user, self.auth.revision if revision is None else revision
         if identity != self._auth_info:
@@ -153,7 +160,7 @@ class CallerAccess:
 
     def user(self) -> AuthInfo:
         auth_info = self.auth_info()
-        if not auth_info.user:
+        if auth_info == ANONYMOUS:
             raise UserEmptyError
         return auth_info
 
@@ -163,8 +170,11 @@ class CallerAccess:
             raise AuthOldRevisionError
         return auth_info
 
+    def user_name(self) -> bytes:
+        return self._caller().user
+
     def without_token(self) -> Access:
-        return CallerAccess(self._parts, partial(Caller, self._caller().user))
+        return CallerAccess(self._parts, partial(Caller, self.user_name()))
 
     # The gate: see `AuthGate`.
 
@@ -264,7 +274,7 @@ class CallerAccess:
         self, tag: bytes, raw: bytes, method: ApplyMethod, request: Any, *, original: bytes = b""
     ) -> Proposal:
         auth_info = self.authorizer.identity_for_entry(self.auth_info(), request)
-        auth_fields = entries.auth_header(*auth_info) if auth_info.user else b""
+        auth_fields = b"" if auth_info == ANONYMOUS else entries.auth_header(*auth_info)
         authorize = AuthorizedApply(self.authorizer, auth_info, method)
         return self._parts.proposals.propose_canonical(
             tag, raw, authorize, request, auth_fields, original
@@ -297,10 +307,10 @@ class CallerAccess:
         try:
             self.check(WATCH, request)
         except WireError as error:
-            return _status_text(error)
+            return status_text(error)
         return None
 
 
-def _status_text(error: WireError) -> str:
+def status_text(error: WireError) -> str:
     """Format an error as Go prints a gRPC status."""
     return f"rpc error: code = {status_of(error).go_name} desc = {error.message}"

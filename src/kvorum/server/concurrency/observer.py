@@ -45,7 +45,7 @@ async def observe(server: ConcurrencyClient, name: bytes) -> AsyncGenerator[byte
             deleted = False
             while not deleted:
                 response = await reader.next()
-                deleted = response.canceled  # compacted: read again
+                deleted = response.canceled  # compacted, or no longer permitted: read again
                 for event in response.events:
                     if event.type == Event.DELETE:
                         deleted = True
@@ -58,7 +58,7 @@ async def observe(server: ConcurrencyClient, name: bytes) -> AsyncGenerator[byte
 async def _first_put(
     server: ConcurrencyClient, prefix: bytes, start_revision: int
 ) -> tuple[ResponseHeader, KeyValue] | None:
-    """Wait for the first put under `prefix`. Returns None if the watch was compacted."""
+    """Wait for the first put under `prefix`. Returns None if the watch was cancelled."""
     reader = WatchReader(server, prefix, prefix_end(prefix), start_revision)
     try:
         while True:

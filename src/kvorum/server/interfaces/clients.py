@@ -10,6 +10,7 @@ from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any, NamedTuple, Protocol, TypeVar
 
+from kvorum.errors import Code, StatusError, WireError
 from kvorum.server.interfaces.proposal import Proposal
 from kvorum.server.scheduling.long_reads import LongRead
 
@@ -118,6 +119,14 @@ class Caller(NamedTuple):
     """The auth revision in a JWT; None means the current one."""
     is_known: bool = True
     """False if the token is invalid or expired."""
+    has_certificate: bool = False
+    """As in stock, a certificate is a login even without a common name: that of no known user."""
+
+
+def reopen_error() -> StatusError:
+    """Return the end of a stream that began before `auth enable`. Clients retry on its code."""
+    text = "etcdserver: authentication was enabled; reopen the stream"
+    return StatusError(Code.UNAVAILABLE, text)
 
 
 class AuthGate(Protocol):
@@ -163,7 +172,7 @@ class CallerResolver(Protocol[ApiT_co]):
     @property
     def users(self) -> AuthState: ...
 
-    def caller(self, token: bytes | None, common_name: bytes) -> Caller:
+    def caller(self, token: bytes | None, common_name: bytes | None) -> Caller:
         """Identify the caller by token, or else by certificate common name. Renews the token."""
         ...
 
@@ -187,6 +196,10 @@ class WatchSink(Protocol):
 
     def send_parts(self, parts: Sequence[bytes | memoryview]) -> bool:
         """Send a large one. Each part consists of whole fields."""
+        ...
+
+    def fail(self, error: WireError) -> None:
+        """End the whole stream with `error`."""
         ...
 
 

@@ -100,7 +100,7 @@ async def test_anonymous_call_of_any_rpc_fails_and_proposes_nothing(server):
             if kind is rpc.TxnRequest:
                 request.success.add(request_put={"key": b"a"})
             with pytest.raises(WireError):
-                await ask(app.method_of(figures.path, (), b""), request)
+                await ask(app.method_of(figures.path, (), None), request)
     assert (server.state.applied.index, len(server.proposals.pending)) == (last, 0)
 
 
@@ -122,7 +122,7 @@ async def test_denied_request_reads_nothing_and_never_enters_the_log(tmp_path, v
                 request = app.unary_methods[path.encode()][0](**fields)
                 before = server.state.applied.index, server.state.store.counters.ranges
                 with pytest.raises(WireError) as raised:
-                    await ask(app.method_of(path, (), b""), request)
+                    await ask(app.method_of(path, (), None), request)
                 denied += raised.value.message == UserEmptyError.text
                 assert (
                     server.state.applied.index,

@@ -148,7 +148,7 @@ class Member:
         if is_gateway:
             method = self.app.unary(path, headers)[1]
         elif self.server.state.auth.enabled:
-            method = self.app.method_of(path, headers, b"")
+            method = self.app.method_of(path, headers, None)
         request = kind(**fields)
         response = method(request, request.SerializeToString())
         if is_gateway:
