@@ -200,10 +200,9 @@ def compare_defrag(cluster: Cluster, rounds: int) -> None:
     subprocess.run([etcdctl, *words], check=True, capture_output=True)  # the first one differs
     for _ in range(rounds):
         with measuring(cluster, idle_mib) as ours:
-            # `etcdctl defrag` does not compact either.
-            assert run(cluster, f"{COMMANDS[-1]} --compaction=false") == "exit 0"
-        with measuring(cluster, idle_mib) as compacting:
             assert run(cluster, COMMANDS[-1]) == "exit 0"
+        with measuring(cluster, idle_mib) as compacting:
+            assert run(cluster, f"{COMMANDS[-1]} --compaction") == "exit 0"
         with measuring(cluster, idle_mib) as stock:
             subprocess.run([etcdctl, *words], check=True, capture_output=True)
         for name, cost in {"etcdctl": stock, "kvorum": ours, "with compaction": compacting}.items():

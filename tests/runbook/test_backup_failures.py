@@ -151,7 +151,7 @@ async def test_backup_verifies_while_member_is_compacted(kind: str, tmp_path: Pa
 
 @pytest.mark.parametrize("kind", ["kvorum", extended("stock3.5")])
 async def test_backup_directly_after_compaction_is_verified(kind: str, tmp_path: Path) -> None:
-    """As after `kvorum defrag` at night."""
+    """As after `kvorum defrag --compaction` at night."""
     with start_member(kind) as server, work_directory(tmp_path) as place:
         with Calls(server.target) as calls:
             for value in (b"old", b"new"):

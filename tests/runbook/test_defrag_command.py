@@ -56,10 +56,9 @@ def test_T7_defrag_with_etcd_defrag_flags_works_under_load(kinds: Sequence[str])
     with start_cluster(kinds) as cluster:
         write_old_revisions(cluster)
         leader = cluster.members[cluster.wait_leader()].name
+        words = "defrag", f"--endpoints={cluster.endpoints[0]}", "--cluster", "--compaction"
         with Writer(cluster.targets) as writer:
-            told = answer_of(
-                "defrag", f"--endpoints={cluster.endpoints[0]}", "--cluster", "--defrag-rule", RULE
-            )
+            told = answer_of(*words, "--defrag-rule", RULE)
         assert [one["outcome"] for one in told["members"]] == ["done"] * 3, told
         assert told["members"][-1]["name"] == leader, "the leader is last"
         for one in told["members"]:
@@ -67,9 +66,7 @@ def test_T7_defrag_with_etcd_defrag_flags_works_under_load(kinds: Sequence[str])
         cluster.wait_equal_hashes()
         assert writer.acknowledged
         assert not writer.missing(cluster.targets[0])
-        again = answer_of(
-            "defrag", f"--endpoints={cluster.endpoints[0]}", "--cluster", "--defrag-rule", RULE
-        )
+        again = answer_of(*words, "--defrag-rule", RULE)
         assert [one["outcome"] for one in again["members"]] == ["skipped"] * 3
 
 
@@ -104,7 +101,7 @@ def test_defrag_refuses_while_member_is_down() -> None:
     with start_cluster() as cluster:
         write_old_revisions(cluster)
         at = f"--endpoints={cluster.endpoints[0]}"
-        due = kvorum("defrag", at, "--cluster", "--dry-run")
+        due = kvorum("defrag", at, "--cluster", "--compaction", "--dry-run")
         assert due.stdout.startswith("would be defragmented: ")
         assert re.search(r"would compact up to revision \d+; older revisions are lost", due.stderr)
         cluster.kill(2)
@@ -171,7 +168,7 @@ def test_defrag_skips_learner(kind: str) -> None:
 def test_defrag_can_be_killed_and_rerun() -> None:
     with start_cluster() as cluster:
         write_old_revisions(cluster)
-        words = "defrag", f"--endpoints={cluster.endpoints[0]}", "--cluster"
+        words = "defrag", f"--endpoints={cluster.endpoints[0]}", "--cluster", "--compaction"
         with Writer(cluster.targets) as writer:
             for text in ("compacted", "defragmenting", "defragmented"):
                 with start_program(*KVORUM, *words, stderr=subprocess.PIPE, text=True) as process:
@@ -180,6 +177,22 @@ def test_defrag_can_be_killed_and_rerun() -> None:
         assert [one["outcome"] for one in told["members"]] == ["done"] * 3
         cluster.wait_equal_hashes()
         assert not writer.missing(cluster.targets[0])
+
+
+async def test_defrag_discards_history_only_on_request() -> None:
+    with start_server() as server:
+        at = f"--endpoints={server.client_url}"
+        async with Client([server.client_url]) as client:
+            for _ in range(20):
+                await client.kv.put(b"large", VALUE)
+            for flags in ([], ["--auto-disalarm"], ["--keep-revisions=1", "--compaction=false"]):
+                done = kvorum("defrag", at, *flags)
+                assert done.returncode == DONE
+                assert "nothing was compacted, so old revisions still take space" in done.stderr
+                assert (await client.kv.get(b"large", revision=2)).kvs
+            done = kvorum("defrag", at, env={"ETCD_DEFRAG_KEEP_REVISIONS": "0"})
+            assert "compacted up to revision 21" in done.stderr
+            assert "compact" not in kvorum("defrag", at).stderr, "the file is small"
 
 
 async def test_keep_revisions_keeps_history() -> None:
