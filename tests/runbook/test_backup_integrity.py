@@ -7,7 +7,7 @@ from contextlib import asynccontextmanager
 
 import pytest
 
-from kvorum.client import Client, op_put
+from kvorum.client import Client, ClientOptions, op_put
 from kvorum.clock import since_boot_s, unix_ms
 from kvorum.errors import ConfigError
 from kvorum.ops.backup.catalog import timeline
@@ -36,15 +36,22 @@ from tests.waiting import async_wait_until, wait_until
 
 
 @asynccontextmanager
-async def serving(*stores, verify_interval_s=3600, cron="0 0 29 2 *", before=lambda server: None):
+async def serving(
+    *stores,
+    verify_interval_s=3600,
+    cron="0 0 29 2 *",
+    before=lambda server: None,
+    kind="kvorum",
+    **options,
+):
     """A member and a service in this process, once its first full backup is stored."""
     figures, ending = ServiceMetrics(healthy_s_max=DEADLINE_S), asyncio.Event()
     pace = IncrementalOptions(
         interval_s=0.1, size_bytes_max=1 << 20, verify_interval_s=verify_interval_s
     )
-    with start_server() as server, work_directory() as place:
+    with start_server(kind) as server, work_directory() as place:
         before(server)
-        async with Client([server.target]) as client:
+        async with Client([server.target], options=ClientOptions(**options)) as client:
             service = Service(job_of(client, stores, place), Schedule(cron), pace, figures)
             running = asyncio.create_task(service.run(ending))
             try:
@@ -69,7 +76,7 @@ def restore(store, *flags):
 
 
 async def test_backup_keeps_lease_ttls_and_fragmented_revision(tmp_path):
-    async with serving(DirectoryStore(tmp_path)) as (client, figures):
+    async with serving(DirectoryStore(tmp_path), receive_bytes_max=3_000_000) as (client, figures):
         granted = await asyncio.gather(*(client.leases.grant(1000 + n) for n in range(400)))
         puts = [op_put(b"%d" % one.ID, b"", lease=one.ID) for one in granted]
         for at in range(0, len(puts), 100):
@@ -81,6 +88,23 @@ async def test_backup_keeps_lease_ttls_and_fragmented_revision(tmp_path):
     _, keys, ttls = contents_of(restore(tmp_path))
     assert ttls == {one.ID: one.TTL for one in granted}
     assert len(keys) == len(granted) + 1
+
+
+@pytest.mark.extended
+async def test_service_stores_a_large_delete_of_a_stock_member(tmp_path):
+    """In fragments, stock would take minutes to send it."""
+
+    def fill(server):
+        with Calls(server.target) as calls:
+            for first in range(0, 150_000, 125):
+                puts = [op_put(b"/%08d" % number, b"") for number in range(first, first + 125)]
+                calls.txn_call(TxnRequest(success=puts), timeout=DEADLINE_S)
+
+    async with serving(DirectoryStore(tmp_path), kind="stock3.6", before=fill) as (client, figures):
+        await client.kv.delete(b"/", b"0")
+        await stored(client, figures)
+        assert figures.full_backups_total == 1
+    assert keys_in(restore(tmp_path)) == {b"key": b"value"}
 
 
 @pytest.mark.parametrize("harm", ["base removed", extended("segment removed"), "segment damaged"])
