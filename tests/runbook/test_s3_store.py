@@ -21,6 +21,7 @@ from tests.seeds import SEED
 
 pytestmark = [needs("moto", "s3fs")]
 URL = "s3://backups/of/etcd"
+SLOW_S = 2.5
 
 
 def _error(line: str, code: str, message: str) -> list[bytes]:
@@ -42,19 +43,22 @@ class FaultyS3:
         self.backend.create_bucket("backups", "us-east-1")
         self.requests: list[str] = []
         self.authorization = ""
+        self.put_headers: list[set[str]] = []
         self.faults: list[tuple[str, str]] = []
         self.stopping = threading.Event()
         self.denies: Callable[[str], bool] = lambda _: False
         """The bucket's policy, given a request's line."""
 
     def fail(self, fault: str, request: str, times: int = 1) -> None:
-        """Spoil the next requests with `request` in their line: by "500", "stall" or "cut"."""
+        """Spoil the next requests with `request` in their line: "500", "stall", "cut", "slow"."""
         self.faults += [(fault, request)] * times
 
     def __call__(self, environ: dict[str, Any], respond: Callable[..., object]) -> Iterable[bytes]:
         line = f"{environ['REQUEST_METHOD']} {environ['PATH_INFO']}?{environ['QUERY_STRING']}"
         self.requests.append(line)
         self.authorization = environ.get("HTTP_AUTHORIZATION", "")
+        if line.startswith("PUT"):
+            self.put_headers.append({name for name in environ if name.startswith("HTTP_")})
         if self.denies(line):
             environ["wsgi.input"].read(int(environ.get("CONTENT_LENGTH") or 0))
             respond("403 Forbidden", [("Content-Type", "application/xml")])
@@ -63,6 +67,9 @@ class FaultyS3:
         if due is None:
             return self._moto(environ, respond)
         self.faults.remove(due)
+        if due[0] == "slow":
+            self.stopping.wait(SLOW_S)
+            return self._moto(environ, respond)
         if due[0] == "cut":
             return self._stall_in_body(b"".join(self._moto(environ, respond)))
         environ["wsgi.input"].read(int(environ.get("CONTENT_LENGTH") or 0))
@@ -163,6 +170,32 @@ def test_s3_multipart_upload_is_whole_or_absent(
     put(store, "a/large", content, tmp_path)
     assert not s3.faults
     assert digest_of(store, "a/large") == sha256(content).hexdigest()
+
+
+@pytest.mark.parametrize("size_bytes", [0, 2 * remote.PART_BYTES], ids=["object", "parts"])
+def test_s3_uploads_carry_only_the_checksum_that_every_server_takes(
+    s3: FaultyS3, tmp_path: Path, size_bytes: int
+) -> None:
+    put(open_store(URL), "a/file", bytes(size_bytes), tmp_path)
+    assert s3.put_headers
+    for names in s3.put_headers:
+        assert {one for one in names if "CHECKSUM" in one or "MD5" in one} == {"HTTP_CONTENT_MD5"}
+
+
+def test_s3_waits_long_but_not_for_ever_until_the_parts_are_joined(
+    s3: FaultyS3, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(remote, "READ_TIMEOUT_S", 1.0)
+    monkeypatch.setattr(remote, "CONNECT_TIMEOUT_S", 1.0)
+    store, content = open_store(URL), bytes(2 * remote.PART_BYTES)
+    complete = "POST /backups/of/etcd/a/large?uploadId="
+    s3.fail("slow", complete)
+    put(store, "a/large", content, tmp_path)
+    assert sum(complete in line for line in s3.requests) == 1
+    monkeypatch.setattr(remote, "LAST_STEP_S_MAX", 1.0)
+    s3.fail("stall", complete)
+    put(store, "a/large", content, tmp_path)
+    assert not s3.faults
 
 
 def test_s3_store_that_is_down_when_opened_recovers(

@@ -9,11 +9,13 @@ import sys
 from collections.abc import Iterator
 from hashlib import sha256
 from pathlib import Path
+from typing import Any
 
 import pytest
 
-from kvorum.ops.backup.stores import ssh
+from kvorum.ops.backup.stores import deadlines, ssh
 from kvorum.ops.backup.stores.errors import StoreError
+from kvorum.ops.backup.stores.sftp import SftpStore
 from kvorum.ops.backup.stores.store import digest_of, open_store
 from tests.interop.packages import needs
 from tests.runbook import remote_stores
@@ -86,6 +88,22 @@ def test_sftp_put_syncs_before_the_rename_and_keeps_one_connection(
     store.remove("a/file")
     assert store.names() == ["ab"]
     assert (tmp_path / "requests").read_text().count("session opened") == 1
+
+
+def test_sftp_fsync_gets_time_for_the_whole_file(
+    url: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    (tmp_path / "source").write_bytes(bytes(10 * deadlines.BYTES_PER_S_MIN))
+    store, fsync, timeouts_s = open_store(url), SftpStore._fsync, []
+
+    def note_timeout(self: SftpStore, ftp: Any, file: Any) -> None:
+        timeouts_s.append(ftp.get_channel()._socket.gettimeout())
+        fsync(self, ftp, file)
+
+    monkeypatch.setattr(SftpStore, "_fsync", note_timeout)
+    store.put("file", tmp_path / "source")
+    assert timeouts_s == [40, ssh.TIMEOUT_S], "the file's, and then the directory's"
+    assert deadlines.last_step_s(1 << 30) == 15 * 60
 
 
 def test_sftp_failed_write_leaves_no_file(url: str, tmp_path: Path) -> None:

@@ -12,6 +12,8 @@ import secrets
 from collections.abc import Callable
 from typing import Any, BinaryIO, Final
 
+from kvorum.ops.backup.stores.deadlines import last_step_s
+
 BLOCK_BYTES: Final = 4 << 20
 """A blob may have 50,000 blocks, and so 200 GB."""
 BLOCKS_IN_FLIGHT: Final = 4
@@ -57,5 +59,6 @@ async def upload(
                     senders.create_task(send_blocks(blob))
         except ExceptionGroup as errors:
             raise errors.exceptions[0] from None
-        async with asyncio.timeout(deadline_s(BLOCK_BYTES)):
-            await blob.commit_block_list([*ids.values()])
+        commit_s = last_step_s(offsets.stop)
+        async with asyncio.timeout(commit_s):
+            await blob.commit_block_list([*ids.values()], read_timeout=commit_s)

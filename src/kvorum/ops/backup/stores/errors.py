@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 import secrets
 from collections.abc import Iterator
 from contextlib import contextmanager
@@ -53,6 +54,7 @@ def _one_line(error: Exception) -> str:
         text = f"not found: {text}"
     elif isinstance(error, TimeoutError):
         text = text or "timed out"
+    text = re.sub(r"(?<=://)[^/\s]*@", "", text)  # aiohttp names a proxy with its password
     return " ".join(text.split())[:REASON_CHARS_MAX]
 
 

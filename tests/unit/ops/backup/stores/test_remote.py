@@ -1,14 +1,17 @@
 from __future__ import annotations
 
+import os
 import sys
+from types import SimpleNamespace
 
 import fsspec
 import pytest
 
 from kvorum.errors import ConfigError
 from kvorum.ops.backup.stores.errors import StoreError, translate_store_errors
-from kvorum.ops.backup.stores.remote import library_options
+from kvorum.ops.backup.stores.remote import _use_proxy, library_options
 from kvorum.ops.backup.stores.store import open_store, place_of
+from kvorum.ops.backup.stores.url import StoreUrl
 from tests.cases import for_each
 from tests.servers import free_port
 
@@ -55,6 +58,33 @@ def test_rejected_settings_are_usage_error_unless_store_may_be_down(
         with pytest.raises(StoreError, match="no account"):
             store.names()
     assert store.names() == []
+
+
+@pytest.mark.parametrize(
+    ("variables", "proxy"),
+    [
+        ({}, None),
+        ({"HTTP_PROXY": "http://proxy:3128"}, None),
+        ({"HTTPS_PROXY": "http://proxy:3128"}, "http://proxy:3128"),
+        ({"https_proxy": "proxy:3128"}, "http://proxy:3128"),
+        ({"HTTPS_PROXY": "http://proxy:3128", "NO_PROXY": ".googleapis.com"}, None),
+    ],
+    ids=str,
+)
+def test_gcs_follows_the_proxy_variables(variables, proxy, monkeypatch):
+    for name in [name for name in os.environ if name.lower().endswith("_proxy")]:
+        monkeypatch.delenv(name)
+    for name, value in variables.items():
+        monkeypatch.setenv(name, value)
+    files = SimpleNamespace(base="https://storage.googleapis.com/storage/v1/", session_kwargs={})
+    _use_proxy(files)
+    assert files.session_kwargs == ({"proxy": proxy} if proxy else {})
+
+
+def test_password_of_a_proxy_is_in_no_error() -> None:
+    store = translate_store_errors(StoreUrl("gs://backups"), "list")
+    with pytest.raises(StoreError, match="url='http://proxy:3128'"), store:
+        raise OSError("403, message='Forbidden', url='http://me:sesame@proxy:3128'")
 
 
 def test_bug_is_not_reported_as_a_failure_of_the_store() -> None:
