@@ -163,8 +163,9 @@ def _space(evidence: Evidence) -> Findings:
         text = f"{label}: {format_size(sizes.size)}, {sizes.usage:.0%} of its quota"
         if sizes.usage >= USAGE_WARNED:
             fix = (
-                "`kvorum defrag --cluster` reclaims compacted space; `kvorum keys top` shows the "
-                "largest prefixes; or raise --quota-backend-bytes."
+                "`kvorum defrag --cluster` reclaims compacted space, and with --compaction also "
+                "discards the history; `kvorum keys top` shows the largest prefixes; or raise "
+                "--quota-backend-bytes."
             )
             is_due = sizes.usage >= 1 and not evidence.view.nospace_alarms  # at the next write
             yield Finding(PROBLEM if is_due else WARNING, Check.QUOTA, label, value, text, fix)
@@ -336,6 +337,7 @@ def _clocks(evidence: Evidence) -> Findings:
 
 
 def _certificates(evidence: Evidence) -> Findings:
+    yield from evidence.peer_access
     for member, probe in _reachable(evidence):
         label = member.label
         if probe is not None and probe.certificate_until is not None:

@@ -13,6 +13,7 @@ from kvorum.client import Client, TlsOptions, describe
 from kvorum.errors import WireError
 from kvorum.ops.cluster_status import ClusterView, MemberView, fetch_cluster_status
 from kvorum.ops.doctor.findings import Finding
+from kvorum.ops.doctor.peer_access import check_peer_access
 from kvorum.ops.doctor.peer_urls import check_peer_urls
 from kvorum.ops.doctor.tokens import probe_token
 from kvorum.ops.errors import RefusedError
@@ -51,6 +52,7 @@ class Evidence:
     """By label; empty if the client has no token."""
     peer_urls: list[Finding] = field(default_factory=list)
     """Already judged, because what that check asks depends on the earlier answers."""
+    peer_access: list[Finding] = field(default_factory=list)
 
 
 async def collect_evidence(
@@ -100,6 +102,7 @@ async def collect_evidence(
         unpatched=await exposed(client, view, await find_unpatched(client, view, probes)),
         accepts_token=await probe_token(client, view) if view.leader_id else {},
         peer_urls=await check_peer_urls(view, probes, certificates, tls, verify=verify),
+        peer_access=await check_peer_access(view, certificates, tls, verify=verify),
     )
 
 
