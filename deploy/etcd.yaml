@@ -23,6 +23,7 @@ spec:
     - --advertise-client-urls=https://10.0.0.1:2379
     - --initial-cluster=m1=https://10.0.0.1:2380,m2=https://10.0.0.2:2380,m3=https://10.0.0.3:2380
     - --initial-cluster-state=new
+    - --peer-cert-allowed-hostname=localhost
     - --listen-metrics-urls=http://127.0.0.1:2381
     - --feature-gates=InitialCorruptCheck=true
     - --watch-progress-notify-interval=5s

@@ -1,6 +1,3 @@
-# Warning: a store is a directory on whichever control plane node runs the job. With several nodes,
-# each gets some of the backups, and a restore does not see that a newer one exists. Pass
-# --node=NAME, or a URL as the store.
 apiVersion: batch/v1
 kind: CronJob
 metadata:
@@ -35,7 +32,7 @@ spec:
             - --cert=/etc/kubernetes/pki/apiserver-etcd-client.crt
             - --key=/etc/kubernetes/pki/apiserver-etcd-client.key
             - --once
-            - --store=/var/lib/kvorum-backup
+            - --store=s3://backups/etcd
             - --keep=28
             volumeMounts:
             - name: scratch
@@ -49,8 +46,10 @@ spec:
             - name: key
               mountPath: /etc/kubernetes/pki/apiserver-etcd-client.key
               readOnly: true
-            - name: store
-              mountPath: /var/lib/kvorum-backup
+            envFrom:
+            - secretRef:
+                name: kvorum-backup
+                optional: true
           volumes:
           - name: scratch
             emptyDir: {}
@@ -66,7 +65,3 @@ spec:
             hostPath:
               path: /etc/kubernetes/pki/apiserver-etcd-client.key
               type: File
-          - name: store
-            hostPath:
-              path: /var/lib/kvorum-backup
-              type: DirectoryOrCreate

@@ -30,6 +30,7 @@ from tests.release.containers import (
     require_archive,
     require_image,
 )
+from tests.runbook.ops_cli import kvorum
 from tests.stock import require_kubernetes
 
 pytestmark = pytest.mark.extended
@@ -174,8 +175,12 @@ def test_kubeadm_pod_and_cronjobs_run_as_pid_1_under_an_api_server(image, tmp_pa
         node.image = image
         init(node, image.version)
         wait_for_kubernetes(node.probe_etcd, "a probe fails")
-        for name in ("kvorum-backup", "kvorum-defrag"):
-            for document in yaml.safe_load_all((ROOT / f"deploy/{name}.yaml").read_text()):
+        jobs = {
+            "kvorum-backup": kvorum("deploy", "kvorum-backup.yaml", f"--node={node.name}").stdout,
+            "kvorum-defrag": (ROOT / "deploy/kvorum-defrag.yaml").read_text(),
+        }
+        for name, text in jobs.items():
+            for document in yaml.safe_load_all(text):
                 node.kubectl("create", "-f-", document=document).check_returncode()
             stored = json.loads(node.kubectl("get", "cronjob", name, "-ojson").stdout)
             job = node.run_pod(stored["spec"]["jobTemplate"]["spec"]["template"]["spec"], name)

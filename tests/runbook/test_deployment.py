@@ -8,17 +8,21 @@ import shlex
 from collections.abc import Iterable
 from pathlib import Path
 
+import grpc
 import pytest
 import yaml
 
 from kvorum import __version__
 from kvorum.cli.kvorum.commands.deploy.monitoring import JOBS
+from kvorum.client.calls.methods import ALARM
 from kvorum.ops.deploy.monitoring import alerts_text, dashboard_text
+from kvorum.proto.rpc_pb2 import NOSPACE, AlarmRequest
 from tests.cluster import start_cluster, start_member
+from tests.interop.params import extended
 from tests.runbook.commands import get
 from tests.runbook.machine import ADDRESS, OUTPUT, Machine, start_machine
 from tests.runbook.manual_operator import Operator
-from tests.runbook.ops_cli import kvorum
+from tests.runbook.ops_cli import DEADLINE_S, kvorum
 from tests.servers import free_port, start_server
 from tests.waiting import wait_until
 
@@ -52,10 +56,16 @@ def missing(names: Iterable[str], text: str) -> list[str]:
     return [name for name in names if not re.search(rf"^{name}[ {{]", text, re.M)]
 
 
-def test_alert_metrics_exist_in_kvorum_and_stock() -> None:
+@pytest.mark.parametrize("version", [extended("3.5"), "3.6"])
+def test_alert_metrics_exist_in_kvorum_and_stock(version: str) -> None:
     names = named_metrics("etcd")
+    if version == "3.5":
+        names.remove("etcd_debugging_server_alarms")
     assert len(names) >= 25
-    with start_cluster(["kvorum3.5", "stock3.5"]) as cluster:
+    with start_cluster([f"kvorum{version}", f"stock{version}"]) as cluster:
+        alarm = AlarmRequest(action=AlarmRequest.ACTIVATE, memberID=1, alarm=NOSPACE)
+        with grpc.insecure_channel(cluster.targets[0]) as channel:  # else that metric is empty
+            channel.unary_unary(ALARM.path)(alarm.SerializeToString(), timeout=DEADLINE_S)
         for member in cluster.members:
             wait_until(
                 lambda member=member: (

@@ -170,7 +170,7 @@ def test_cron_jobs_work_with_mutual_tls(kind: str, tmp_path: Path) -> None:
         "/etc/kubernetes/pki/etcd/ca.crt": str(certificates.ca),
         "/etc/kubernetes/pki/apiserver-etcd-client.crt": str(client_cert.cert),
         "/etc/kubernetes/pki/apiserver-etcd-client.key": str(client_cert.key),
-        "/var/lib/kvorum-backup": str(tmp_path),
+        "s3://backups/etcd": str(tmp_path),
     }
     defrag, backup = (command_of_job(name, places) for name in ("defrag", "backup"))
     with start_server(kind, client_port=port, extra_flags=secured, wait=False) as server:

@@ -5,20 +5,27 @@ from __future__ import annotations
 import http.client
 import json
 import re
+import ssl
 from contextlib import closing
 from dataclasses import dataclass, field
 from datetime import UTC, datetime
 from email.utils import parsedate_to_datetime
+from urllib.parse import urlsplit
 
 from kvorum.client import TlsOptions, parse_endpoint
 from kvorum.client.calls.endpoint import MemberUrl
 from kvorum.client.calls.http import SecureConnection, http_connection
 from kvorum.clock import unix_ms
+from kvorum.dialing import dial_blocking
 from kvorum.ops.command_line import command_line_of
 from kvorum.tls.der import Cert
 
 TIMEOUT_S = 5.0
 BODY_BYTES_MAX = 16 * 1024 * 1024
+_GREETINGS = {
+    "h2": b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n",  # a port may serve gRPC only
+    "http/1.1": b"GET /version HTTP/1.0\r\n\r\n",
+}
 
 
 @dataclass(frozen=True, slots=True)
@@ -45,7 +52,7 @@ def probe_member(endpoint: str, tls: TlsOptions | None, *, verify: bool = True) 
     connection = http_connection(endpoint, tls, verify=verify, timeout_s=TIMEOUT_S)
     try:
         connection.connect()
-        until = _certificate_until(connection)
+        cert = _certificate(connection)
         version, ahead_s = _get(connection, "/version")
         metrics, _ = _get(connection, "/metrics")
         variables, _ = _get(connection, "/debug/vars")
@@ -56,7 +63,7 @@ def probe_member(endpoint: str, tls: TlsOptions | None, *, verify: bool = True) 
             metrics=metrics.decode(errors="replace"),
             cluster_version=str(json.loads(version).get("etcdcluster", "")),
             clock_ahead_s=ahead_s,
-            certificate_until=until,
+            certificate_until=cert.valid_until if cert else None,
             command_line=tuple(command_line_of(variables)),
             values=parse_metrics(metrics.decode(errors="replace")),
         )
@@ -77,10 +84,37 @@ def fetch(endpoint: str, path: str, tls: TlsOptions | None, *, verify: bool = Tr
         return b""
 
 
+def admits_anonymous(url: str) -> bool | None:
+    """Return whether an https URL responds to a client without a certificate. Blocks.
+
+    None means that it is unreachable. The server is not verified, because it is told nothing.
+    """
+    context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+    context.check_hostname, context.verify_mode = False, ssl.CERT_NONE
+    context.set_alpn_protocols(_GREETINGS)
+    is_reached = False
+    try:
+        parts = urlsplit(url)
+        with dial_blocking((parts.hostname or "", parts.port or 0), TIMEOUT_S) as plain:
+            is_reached = True
+            with context.wrap_socket(plain, server_hostname=parts.hostname) as secure:
+                # In TLS 1.3, the client's handshake ends before the server can reject it.
+                secure.sendall(_GREETINGS[secure.selected_alpn_protocol() or "http/1.1"])
+                return bool(secure.recv(1))
+    except (OSError, ValueError):
+        return False if is_reached else None
+
+
 def peer_certificate_until(
     url: str, tls: TlsOptions | None, *, verify: bool = True
 ) -> datetime | str:
     """Return when the certificate at a peer URL expires, or why that is not known. Blocks."""
+    cert = presented_certificate(url, tls, verify=verify)
+    return cert if isinstance(cert, str) else cert.valid_until
+
+
+def presented_certificate(url: str, tls: TlsOptions | None, *, verify: bool) -> Cert | str:
+    """Return the certificate at a URL, even an untrusted one, or why it is not known. Blocks."""
     if problem := parse_endpoint(url).problem:
         return problem
     connection = http_connection(url, tls, verify=verify, timeout_s=TIMEOUT_S)
@@ -88,9 +122,9 @@ def peer_certificate_until(
         try:
             connection.connect()
         except OSError:  # peers may have another CA, and then do not get our certificate
-            if _certificate_until(connection) is None:
+            if _certificate(connection) is None:
                 raise
-        return _certificate_until(connection) or "it presents none"
+        return _certificate(connection) or "it presents none"
     except (OSError, ValueError) as error:
         return str(error) or type(error).__name__
     finally:
@@ -113,9 +147,9 @@ def _get(connection: http.client.HTTPConnection, path: str) -> tuple[bytes, floa
     return body, parsedate_to_datetime(date).timestamp() + 0.5 - middle_s
 
 
-def _certificate_until(connection: http.client.HTTPConnection) -> datetime | None:
+def _certificate(connection: http.client.HTTPConnection) -> Cert | None:
     der = connection.certificate if isinstance(connection, SecureConnection) else b""
-    return Cert(der).valid_until if der else None
+    return Cert(der) if der else None
 
 
 def parse_metrics(metrics: str) -> dict[str, float]:

@@ -12,6 +12,8 @@ from urllib.parse import urlsplit
 
 from kvorum.ops.cluster_status import MemberView
 from kvorum.ops.command_line import flags_of, is_kvorum
+from kvorum.ops.deploy.member import PEER_RULES
+from kvorum.ops.members.access import RESTRICTIONS
 from kvorum.ops.members.plan import NewMember
 
 SHARED_FLAGS: Final[Sequence[str]] = (
@@ -112,20 +114,31 @@ def inherit_tls(
 ) -> tuple[dict[str, str], list[str]]:
     """Return the TLS flags that the members agree on, and the others' names, apart from `given`.
 
-    Files agree if their paths are equal, or differ only by each member's name or host.
+    Files agree if their paths are equal, or differ only by each member's name or host. A CRL or
+    an allowed name is inherited even if only some members have it.
     """
     members = [(member, _tls_flags(args)) for member, args in running if args]
+    names = dict.fromkeys(name for _, flags in members for name in flags)
+    if any(name in given for name in PEER_RULES):
+        given = {*given, *PEER_RULES}
+    has_two_rules = all(name in names for name in PEER_RULES)
     inherited, unknown = {}, []
-    for name in dict.fromkeys(name for _, flags in members for name in flags if name not in given):
-        values = {flags.get(name, "") for _, flags in members}
-        is_shared = len(values) == 1 < len(members)
+    for name in (name for name in names if name not in given):
+        sources = [one for one in members if name in one[1] or name not in RESTRICTIONS]
+        values = {flags.get(name, "") for _, flags in sources}
+        is_shared = len(values) == 1 < len(sources)
         if name.endswith("-file") and not is_shared:
-            values = {_rename(flags.get(name, ""), member, new) for member, flags in members}
-        if len(values) == 1:
+            values = {_rename(flags.get(name, ""), member, new) for member, flags in sources}
+        if len(values) == 1 and not (has_two_rules and name in PEER_RULES):
             inherited[name] = values.pop()
         else:
             unknown.append(name)
     return inherited, unknown
+
+
+def is_client_tls_flag(word: str) -> bool:
+    """Return whether `--name=value` is a TLS setting of the client port alone."""
+    return any(not name.startswith(("peer-", "cipher-", "tls-")) for name in _tls_flags([word]))
 
 
 def _tls_flags(args: Sequence[str]) -> dict[str, str]:

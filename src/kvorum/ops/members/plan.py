@@ -30,6 +30,8 @@ class NewMember:
 
     name: str
     peer_urls: tuple[str, ...]
+    client_urls: tuple[str, ...] = ()
+    """Empty for the default."""
 
     @property
     def label(self) -> str:

@@ -29,6 +29,8 @@ JOB = 'job="etcd"'
 """Takes the name of each scene."""
 UP = {f'up{{{JOB}, instance="m{number}"}}': "1+0" for number in range(5)}
 ONE = f'{{{JOB}, instance="m0"}}'
+ALARM = f'etcd_debugging_server_alarms{{{JOB}, instance="m0", alarm_type="NOSPACE"}}'
+"""Stock etcd keeps the series at 0 once the alarm is disarmed."""
 
 
 def slow(metric: str, labels: str = "") -> Series:
@@ -41,6 +43,7 @@ def slow(metric: str, labels: str = "") -> Series:
 WELL: Series = {
     **UP,
     f"etcd_server_has_leader{ONE}": "1+0",
+    ALARM: "0+0",
     f"etcd_server_leader_changes_seen_total{ONE}": "1+0",
     f"etcd_server_proposals_failed_total{ONE}": "3+0",
     f"etcd_server_heartbeat_send_failures_total{ONE}": "0+0",
@@ -65,6 +68,7 @@ GOES_WRONG: dict[str, Series] = {
         f'up{{{JOB}, instance="m4"}}': "0+0",
     },
     "EtcdNoLeader": {f"etcd_server_has_leader{ONE}": "0+0"},
+    "EtcdAlarmActive": {ALARM: "1+0"},
     "EtcdLeaderChangesOften": {f"etcd_server_leader_changes_seen_total{ONE}": "0+1"},
     "EtcdProposalsFail": {f"etcd_server_proposals_failed_total{ONE}": "0+1"},
     "EtcdHeartbeatsLate": {f"etcd_server_heartbeat_send_failures_total{ONE}": "0+1"},
@@ -160,8 +164,9 @@ def test_alert_annotations_give_cause_and_remediation(tmp_path: Path) -> None:
                 "exp_annotations": {
                     "summary": "The database of m0 uses 85% of its quota. At 100% the cluster"
                     " rejects writes (NOSPACE).",
-                    "description": "`kvorum defrag --cluster` reclaims space; `kvorum keys top`"
-                    " shows the largest prefixes.",
+                    "description": "`kvorum defrag --cluster` reclaims space, and with"
+                    " --compaction also discards the history; `kvorum keys top` shows the"
+                    " largest prefixes.",
                 },
             }
         ],

@@ -86,7 +86,7 @@ def test_members_listen_on_addresses_and_advertise_names() -> None:
     words = replace(START, peer_urls=("http://m4.example:2380",)).args()
     assert "--listen-peer-urls=http://0.0.0.0:2380" in words
     assert "--initial-advertise-peer-urls=http://m4.example:2380" in words
-    assert default_client_url("http://[::1]:2380") == "http://[::1]:2379"
+    assert default_client_url("http://[::1]:2380", "https") == "https://[::1]:2379"
 
 
 def test_separate_wal_dir_is_mounted_in_a_pod_and_made_for_a_unit() -> None:

@@ -25,6 +25,7 @@ from tests.programs import run_program
 
 DIRECTORY = Path(__file__).parents[5] / "deploy"
 UNITS = [name for name in DEPLOY.names if name.endswith((".service", ".timer"))]
+STORE_FLAG = "--store=s3://backups/etcd"
 
 
 def printed(capfd: pytest.CaptureFixture[str], *words: str) -> str:
@@ -40,7 +41,17 @@ def refused(capfd: pytest.CaptureFixture[str], code: int, *words: str) -> str:
 def test_deploy_directory_matches_generated_files(capfd: pytest.CaptureFixture[str]) -> None:
     assert {path.name for path in DIRECTORY.iterdir()} == {"README.md", "chart", *DEPLOY.names}
     for name in DEPLOY.names:
-        assert printed(capfd, name) == (DIRECTORY / name).read_text(), "deploy/README.md tells how"
+        flags = [STORE_FLAG] if name == "kvorum-backup.yaml" else []
+        text = printed(capfd, name, *flags)
+        assert text == (DIRECTORY / name).read_text(), "deploy/README.md tells how"
+
+
+def test_units_survive_a_system_call_that_an_old_systemd_does_not_list(
+    capfd: pytest.CaptureFixture[str],
+) -> None:
+    for name in UNITS:
+        lines = printed(capfd, name).splitlines()
+        assert ("SystemCallErrorNumber=EPERM" in lines) == name.endswith(".service")
 
 
 def test_output_without_members_is_marked_as_example(
@@ -76,7 +87,6 @@ def test_systemd_accepts_the_units(tmp_path: Path, capfd: pytest.CaptureFixture[
     [
         ("etcd.yaml",),
         ("etcd.yaml", "n1=10.0.0.1", "--insecure"),
-        ("kvorum-backup.yaml",),
         ("kvorum-backup.yaml", "--node=node1"),
         ("kvorum-backup.yaml", "--store=s3://backups/etcd", "--endpoints=http://127.0.0.1:2379"),
         ("kvorum-defrag.yaml",),
@@ -154,13 +164,13 @@ def test_cron_job_mounts_only_needed_files(capfd: pytest.CaptureFixture[str]) ->
     pki = "/etc/kubernetes/pki"
     client = f"{pki}/apiserver-etcd-client"
     certificates = [f"{pki}/etcd/ca.crt", f"{client}.crt", f"{client}.key"]
-    assert paths() == [*certificates, "/var/lib/kvorum-backup"]
+    assert paths("--node=node1") == [*certificates, "/var/lib/kvorum-backup"]
     assert paths("--store=s3://backups/etcd") == certificates
-    assert paths("--store=/backups", "--endpoints=http://127.0.0.1:2379") == ["/backups"]
+    assert paths("--store=/a", "--node=node1", "--endpoints=http://127.0.0.1:2379") == ["/a"]
 
 
 @pytest.mark.parametrize(
-    ("words", "warns"),
+    ("words", "is_refused"),
     [
         ((), True),
         (("--store=file:///backups",), True),
@@ -172,13 +182,14 @@ def test_cron_job_mounts_only_needed_files(capfd: pytest.CaptureFixture[str]) ->
     ],
     ids=str,
 )
-def test_cron_job_keeps_backups_in_one_place_or_warns(
-    words: tuple[str, ...], warns: bool, capfd: pytest.CaptureFixture[str]
+def test_cron_job_keeps_backups_in_one_place_or_is_refused(
+    words: tuple[str, ...], is_refused: bool, capfd: pytest.CaptureFixture[str]
 ) -> None:
-    assert run(["deploy", "kvorum-backup.yaml", *words]) == 0
-    output = capfd.readouterr()
-    assert ("--node=NAME" in output.err) == output.out.startswith("# Warning: ") == warns
-    pod = yaml.safe_load(output.out)["spec"]["jobTemplate"]["spec"]["template"]["spec"]
+    if is_refused:
+        assert "--node=NAME" in refused(capfd, 2, "kvorum-backup.yaml", *words)
+        return
+    text = printed(capfd, "kvorum-backup.yaml", *words)
+    pod = yaml.safe_load(text)["spec"]["jobTemplate"]["spec"]["template"]["spec"]
     field = {"key": "metadata.name", "operator": "In", "values": ["10"]}
     assert (str(field) in str(pod.get("affinity"))) == ("--node=10" in words)
 

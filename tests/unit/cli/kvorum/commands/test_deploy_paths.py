@@ -96,7 +96,14 @@ def test_pod_with_random_paths_mounts_them_and_passes_them_on(
         for words in (
             ("etcd.yaml", f"--data-dir={first}", "--", "--wal-dir", second),
             ("etcd.yaml", "--", f"--trusted-ca-file={first}", "--wal-dir", second),
-            ("kvorum-backup.yaml", f"--store=file://{first}", "--", "--secondary-store", second),
+            (
+                "kvorum-backup.yaml",
+                "--node=n",
+                f"--store=file://{first}",
+                "--",
+                "--secondary-store",
+                second,
+            ),
         ):
             pod = pod_of(printed(capfd, *words))
             assert mounts_of(pod) >= {first, second}, seed
@@ -115,7 +122,7 @@ def test_pod_with_tls_takes_flags(capfd: pytest.CaptureFixture[str]) -> None:
 def test_cron_job_cannot_hang_for_ever_and_reaches_a_remote_second_store(
     capfd: pytest.CaptureFixture[str],
 ) -> None:
-    words = ["--schedule=30 3 * * 7", "--", "--secondary-store=s3://backups/etcd"]
+    words = ["--schedule=30 3 * * 7", "--node=n", "--", "--secondary-store=s3://backups/etcd"]
     text = printed(capfd, "kvorum-backup.yaml", *words)
     spec, pod = yaml.safe_load(text)["spec"], pod_of(text)
     assert spec["schedule"] == "30 3 * * 0"

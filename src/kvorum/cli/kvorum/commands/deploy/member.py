@@ -27,7 +27,7 @@ from kvorum.ops.deploy.containerfile import (
     containerfile_text,
 )
 from kvorum.ops.deploy.image_names import kubeadm_keys, release_image_name, tag_of, version_in
-from kvorum.ops.deploy.member import MemberSpec, default_client_url, tls_flags
+from kvorum.ops.deploy.member import MemberSpec, default_client_url, members_only, tls_flags
 from kvorum.ops.deploy.systemd import BIN, USER
 from kvorum.proto.versions import DEFAULT_SERVER_VERSION, EMULATED_MINORS, Version, server_version
 
@@ -40,6 +40,9 @@ PEER_PORT = 2380
 _MEMBERS = """\
 List all initial members of the cluster, each as NAME=ADDRESS. The file is for the first of them, or
 for --name. Arguments after -- are passed to `etcd`.
+
+Peer certificates must be valid for localhost, as those of `kvorum pki` and kubeadm are. For others,
+pass --peer-cert-allowed-hostname or --peer-cert-allowed-cn with a name that only members have.
 """
 
 _member_flags = flag_group(
@@ -73,7 +76,8 @@ def etcd_service(call: Context) -> None:
 
     def tls_flags_of(name: str) -> list[str]:
         return [
-            *tls_flags(directory, server=name, peer=name),
+            *tls_flags(directory, name),
+            *tls_flags(directory, name, prefix="peer-"),
             f"--client-crl-file={directory}/ca.crl",
             f"--peer-crl-file={directory}/ca.crl",
         ]
@@ -180,17 +184,15 @@ def _emit_member_file(
     if name not in members:
         raise CommandError(Outcome.WRONG_USE, f"--name must be one of {', '.join(members)}")
     url = members[name]
+    secure = [*tls_flags_of(name), *members_only(flags_of(call.passthrough_args))]
     start = MemberSpec(
         name=name,
         peer_urls=(url,),
-        client_urls=(default_client_url(url),),
+        client_urls=(default_client_url(url, scheme),),
         initial_cluster=",".join(f"{name}={url}" for name, url in members.items()),
         initial_cluster_state="new",
         data_dir=call.get_str("data-dir"),
-        extra_flags=(
-            *(() if call.get_bool("insecure") else tls_flags_of(name)),
-            *call.passthrough_args,
-        ),
+        extra_flags=(*(() if call.get_bool("insecure") else secure), *call.passthrough_args),
         bin=bin,
         user=user,
         image=image,
