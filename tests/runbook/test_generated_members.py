@@ -82,8 +82,9 @@ class Site:
         self.user = self.pki.client
         self.login = [f"--cacert={self.pki.ca}", f"--cert={self.user.cert}"]
         self.login.append(f"--key={self.user.key}")
-        (folder / "ca.crt").symlink_to(self.pki.ca)
-        self.pki.crl()
+        self.pki.authority.revoke([])
+        for path in (self.pki.ca, self.pki.authority.crl_path):
+            (folder / path.name).symlink_to(path)
         self.issue("localhost")
 
     def issue(self, *names: str) -> None:
