@@ -26,8 +26,8 @@ VERSION = tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]["versi
 CLIENT = """
 import sys
 from kvorum import Etcd
-with Etcd(sys.argv[1], timeout_s=30) as etcd, etcd.lock("lock") as lock:
-    etcd.put("client", sys.argv[2], guard=lock)
+with Etcd(sys.argv[1], timeout_s=30) as etcd, etcd.lock("lock") as hold:
+    etcd.put("client", sys.argv[2], guard=hold)
     print(etcd.get("client"))
 """
 URLS = """

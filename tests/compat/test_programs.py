@@ -5,10 +5,12 @@ from __future__ import annotations
 import re
 import textwrap
 from collections.abc import Iterator
+from itertools import takewhile
 from pathlib import Path
 
 import pytest
 
+from kvorum import Etcd
 from tests.certificates import Certificates
 from tests.compat.releases import TODAY, Release
 from tests.docs.test_examples import started
@@ -91,8 +93,15 @@ def test_python_blocks_of_readme_and_docs_run(
             codes = re.findall(r"```python\n(.*?)```", page.read_text(), re.DOTALL)
             blocks += ["\n".join(codes)] if page.name in CONTINUED_PAGES else codes
     assert len(blocks) >= 3
-    for number, code in enumerate(blocks):
-        run_block(code, server, tmp_path / str(number))
+    with Etcd(server.target, encoding=None, timeout_s=30) as etcd, etcd.watch_prefix("") as events:
+        for number, code in enumerate(blocks):
+            run_block(code, server, tmp_path / str(number))
+        end = etcd.put("end", "")
+        written = [event.key for event in takewhile(lambda event: event.revision < end, events)]
+    # A block that only defines a function would pass without having run.
+    locks = set(re.findall(r'\.(?:lock|election)\(b?"(.*?)"', "".join(blocks)))
+    assert "job" in locks
+    assert locks <= {key.rpartition(b"/")[0].decode() for key in written}
 
 
 def test_etcdctl_session_of_readme_prints_the_same(last_release: Release, server: Server) -> None:

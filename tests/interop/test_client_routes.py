@@ -69,18 +69,18 @@ def check_leases(etcd: Etcd) -> None:
 
 def check_locks(etcd: Etcd) -> None:
     first, second = etcd.lock("job"), etcd.lock("job", timeout_s=WAIT_S)
-    with ThreadPoolExecutor(1) as pool, first:
+    with ThreadPoolExecutor(1) as pool, first as hold:
         with pytest.raises(LockTimeoutError):
             etcd.lock("job", timeout_s=0).acquire()
         acquired = pool.submit(second.acquire)
         wait_until(lambda: len(etcd.get_prefix("job/")) == 2, "nobody waits")
-        etcd.put("owner", "first", guard=first)
+        etcd.put("owner", "first", guard=hold)
         assert not acquired.done()
-    acquired.result()
-    etcd.put("owner", "second", guard=second)
+    hold = acquired.result()
+    etcd.put("owner", "second", guard=hold)
     etcd.delete_prefix("job/")
     with pytest.raises(LockLostError):
-        etcd.put("owner", "stale", guard=second)
+        etcd.put("owner", "stale", guard=hold)
     assert etcd.get("owner") == "second"
 
 

@@ -89,19 +89,19 @@ class User:
             async for event in self._watch:
                 self._iterated.append(event)
 
-    async def write(self, lock: Any = None) -> int:
+    async def write(self, hold: Any = None) -> int:
         """Put a key, or change three at once. Return the revision, or 0 if there is none."""
         record, t, value = self._record, self.etcd.transactions, next(self._values)
         first, second, third = self._rng.sample(KEYS, 3)
-        if lock is not None:
-            record.tokens[value] = lock.token
+        if hold is not None:
+            record.tokens[value] = hold.token
         try:
             if self._rng.random() < 0.5:
-                revision = await self.call(self.etcd.put, first, value, guard=lock)
+                revision = await self.call(self.etcd.put, first, value, guard=hold)
             else:
                 changes = [t.put(first, value), t.delete(second), t.put(third, value)]
                 revision = (
-                    await self.call(self.etcd.transaction, [], changes, guard=lock)
+                    await self.call(self.etcd.transaction, [], changes, guard=hold)
                 ).revision
         except LockLostError:
             record.refused.add(value)
@@ -113,7 +113,7 @@ class User:
             record.counts["uncertain writes" if error.maybe_done else "refused writes"] += 1
             return 0
         record.written[value] = revision
-        record.counts[f"{self.name} {'writes' if lock is None else 'guarded writes'}"] += 1
+        record.counts[f"{self.name} {'writes' if hold is None else 'guarded writes'}"] += 1
         return revision
 
     async def watch_briefly(self) -> None:
@@ -143,23 +143,23 @@ class User:
         record = self._record
         lock = self.etcd.lock(LOCK, ttl_s=LOCK_TTL_S, timeout_s=self._rng.choice([0, 0.5, 10, 10]))
         try:
-            await self.call(lock.acquire)
+            hold = await self.call(lock.acquire)
         except (LockTimeoutError, LockLostError, LeaseNotFoundError, UnavailableError):
             return
         record.counts["acquisitions"] += 1
-        record.holders.add(lock)
+        record.holders.add(hold)
         held = [holder.token for holder in record.holders if holder.is_held]
-        assert len(held) <= 1, f"the lock is held with each of the tokens {held}"
-        await self.write(lock)
+        assert len(held) <= 1, f"the hold is held with each of the tokens {held}"
+        await self.write(hold)
         if overstays := self._rng.random() < 0.3:
-            record.holders.remove(lock)
-            await self._lose(lock.token)
+            record.holders.remove(hold)
+            await self._lose(hold.token)
         await self._pause()
-        await self.write(lock)
+        await self.write(hold)
         record.counts["overstays"] += overstays
-        record.holders.discard(lock)
+        record.holders.discard(hold)
         try:
-            await self.call(lock.release)
+            await self.call(hold.release)
         except LockLostError:
             record.counts["lost locks"] += 1
 

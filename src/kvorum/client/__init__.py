@@ -17,8 +17,8 @@ if TYPE_CHECKING:
     from kvorum.client.calls.tls import TlsOptions
     from kvorum.client.calls.transport import Failure
     from kvorum.client.client import Client
-    from kvorum.client.concurrency.election import Election
-    from kvorum.client.concurrency.mutex import Mutex
+    from kvorum.client.concurrency.election import Election, ElectionHold
+    from kvorum.client.concurrency.mutex import Mutex, MutexHold
     from kvorum.client.concurrency.session import Session
     from kvorum.client.errors import (
         ClientClosedError,
@@ -84,12 +84,14 @@ __all__ = [
     "ConnectionLostError",
     "DeadlineExceededError",
     "Election",
+    "ElectionHold",
     "Endpoint",
     "Failure",
     "KeepAlive",
     "LockLostError",
     "Mirror",
     "Mutex",
+    "MutexHold",
     "PrefixCache",
     "Session",
     "SnapshotPart",

@@ -79,12 +79,12 @@ class Holders:
         claim = session.lock(NAME) if is_lock else session.election(NAME)
         try:
             async with asyncio.timeout(rng.choice((0.05, 1, None, None))) as patience:
-                await (claim.acquire() if is_lock else claim.campaign(b"value"))
+                hold = await (claim.acquire() if is_lock else claim.campaign(b"value"))
         except TimeoutError:
             if not patience.expired():
                 raise
             return
-        created = claim.created
+        created = hold.created
         self._kernel.note(application.name, "holds the lock, with the token", created)
         self._check_acquired(belief, claim.key, created)
         self.current.append(belief)
@@ -95,7 +95,7 @@ class Holders:
         if not belief.holds:
             self._kernel.reach(LOST_LOCK)
         self._kernel.note(application.name, "releases the lock")
-        await (claim.release() if is_lock else claim.resign())
+        await (hold.release() if is_lock else hold.resign())
         is_left = belief.holds and self._queue().get(claim.key) == created
         self._check(not is_left, "lock", f"{application} has released {claim.key}, but it exists")
 

@@ -200,8 +200,8 @@ async def cache(scene: Scene) -> None:
             await asyncio.sleep(0.001)
 
 
-async def after_a_holder(scene: Scene, acquire: Callable[[], Awaitable[None]]) -> None:
-    """Acquire while another holds the lock, who leaves once it is being watched."""
+async def after_a_holder(scene: Scene, acquire: Callable[[], Awaitable[Any]]) -> None:
+    """Acquire and release while another holds the lock, who leaves once it is being watched."""
     holder = scene.name + b"/0"
     await scene.direct.kv.put(holder)
 
@@ -211,7 +211,7 @@ async def after_a_holder(scene: Scene, acquire: Callable[[], Awaitable[None]]) -
 
     leaving = asyncio.create_task(leave())
     try:
-        await acquire()
+        hold = await acquire()
     except WireError:
         assert set(await scene.keys()) <= {holder}
         raise
@@ -219,12 +219,12 @@ async def after_a_holder(scene: Scene, acquire: Callable[[], Awaitable[None]]) -
         leaving.cancel()
     assert len(keys := await scene.keys()) == 1
     assert keys != [holder]
+    await hold.release()
 
 
 async def lock(scene: Scene) -> None:
     lock = scene.etcd.lock(scene.name, ttl_s=TTL_S)
     await after_a_holder(scene, lock.acquire)
-    await lock.release()
     await assert_revoked(scene)
 
 
@@ -239,7 +239,6 @@ async def mutex(scene: Scene) -> None:
     async with scene.etcd.client.session(ttl_s=TTL_S) as session:
         mutex = session.lock(scene.name, raise_if_lost=True)
         await after_a_holder(scene, mutex.acquire)
-        await mutex.release()
         assert not await scene.keys()
 
 

@@ -326,11 +326,10 @@ async def test_observer_continues_after_a_compaction(server: Server) -> None:
         other.session() as session,
         aclosing(client.session().election(b"chief").observe()) as leaders,
     ):
-        election = session.election(b"chief")
-        await election.campaign(b"a")
+        hold = await session.election(b"chief").campaign(b"a")
         assert (await anext(leaders)).kvs[0].value == b"a"
-        await election.proclaim(b"b")
-        await election.proclaim(b"c")
+        await hold.proclaim(b"b")
+        await hold.proclaim(b"c")
         await other.kv.compact((await other.kv.put(b"elsewhere")).header.revision)
         assert (await anext(leaders)).kvs[0].value == b"c"
 

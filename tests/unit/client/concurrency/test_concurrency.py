@@ -57,7 +57,7 @@ async def test_lock_is_held_by_one_session_at_a_time(member: Server) -> None:
 
 async def test_cancelled_lock_waiter_leaves_queue(client: Client) -> None:
     async with client.session() as first, client.session() as second, client.session() as third:
-        await first.lock(b"queue").acquire()
+        hold = await first.lock(b"queue").acquire()
         waiting = asyncio.ensure_future(second.lock(b"queue").acquire())
         await wait_for_keys(client, b"queue/", 2)
         after = asyncio.ensure_future(third.lock(b"queue").acquire())
@@ -65,7 +65,7 @@ async def test_cancelled_lock_waiter_leaves_queue(client: Client) -> None:
         waiting.cancel()
         await wait_for_keys(client, b"queue/", 2)
         assert not after.done()
-        await first.lock(b"queue").release()
+        await hold.release()
         await after
 
 
@@ -90,22 +90,22 @@ async def test_election_has_one_leader_and_observe_sees_every_change(client: Cli
         assert await first.leader() is None
         async with aclosing(second.observe()) as leaders:
             reported = asyncio.ensure_future(anext(leaders))
-            await first.campaign(b"first")
+            hold = await first.campaign(b"first")
             assert (await reported).kvs[0].value == b"first"
             standing = asyncio.ensure_future(second.campaign(b"second"))
             await wait_for_keys(client, b"e/", 2)
-            await first.proclaim(b"first again")
+            await hold.proclaim(b"first again")
             assert (await anext(leaders)).kvs[0].value == b"first again"
-            await first.resign()
-            await standing
+            await hold.resign()
+            successor = await standing
             response = await anext(leaders)
             assert response.kvs[0].value == b"second"
             assert response.header.member_id
         leader = await first.leader()
-        assert leader.key == second.key
+        assert leader.key == second.key == successor.key
         with pytest.raises(NotElectionLeaderError):
-            await first.proclaim(b"late")
-        await second.resign()
+            await hold.proclaim(b"late")
+        await successor.resign()
         assert isinstance(second, Election)
         assert await second.leader() is None
 

@@ -9,11 +9,11 @@ from kvorum.client import Client, DeadlineExceededError, LockLostError
 
 async def test_release_raises_once_if_the_key_is_gone(session, client: Client) -> None:
     lock = session.lock(b"job", raise_if_lost=True)
-    await lock.acquire()
+    hold = await lock.acquire()
     await client.kv.delete(lock.key)
     with pytest.raises(LockLostError):
-        await lock.release()
-    await lock.release()
+        await hold.release()
+    await hold.release()
     async with lock, lock:  # the next hold is intact
         pass
 
@@ -35,12 +35,12 @@ async def test_loss_is_logged_by_default(client: Client, caplog: pytest.LogCaptu
     async with client.session() as session:
         election = session.election(b"chief")
         async with session.lock(b"job"):
-            await election.campaign(b"a")
-            await election.resign()
+            hold = await election.campaign(b"a")
+            await hold.resign()
         async with session.lock(b"job"):
-            await election.campaign(b"a")
+            hold = await election.campaign(b"a")
             await client.leases.revoke(session.lease_id)
-            await election.resign()
+            await hold.resign()
     assert [text for name, _, text in caplog.record_tuples if name == "kvorum.client"] == [
         "the leadership of b'chief' was lost before resigning",
         "the lock b'job' was lost before its release",

@@ -77,23 +77,23 @@ class Contest:
             mutex, election = self.shared.setdefault(session, (mutex, election))
         style = self.rng.randrange(4)
         if style == 0:
-            async with mutex:
-                await self.hold(session, mutex.created)
+            async with mutex as hold:
+                await self.hold(session, hold.created)
                 if self.rng.random() < 0.5:
-                    await mutex.release()
+                    await hold.release()
                     await asyncio.sleep(self.rng.random() / 50)
         elif style == 1:
+            hold = await mutex.acquire()
             try:
-                await mutex.acquire()
-                await self.hold(session, mutex.created)
+                await self.hold(session, hold.created)
             finally:
-                await mutex.release()
+                await hold.release()
         else:
+            term = await election.campaign(b"value")
             try:
-                await election.campaign(b"value")
-                await self.hold(session, election.created)
+                await self.hold(session, term.created)
             finally:
-                await election.resign()
+                await term.resign()
 
     async def hold(self, session: Session, token: int) -> None:
         self.holders[task := asyncio.current_task()] = session.lease_id
@@ -156,7 +156,8 @@ async def test_locks_stay_exclusive_under_cancellation_loss_and_expiry(
 
 
 async def test_leaving_a_nested_block_keeps_the_lock(client: Client, session: Session) -> None:
-    async with asyncio.timeout(DEADLINE_S), session.lock(b"nested") as outer:
+    outer = session.lock(b"nested")
+    async with asyncio.timeout(DEADLINE_S), outer:
         async with session.lock(b"nested"), outer:
             pass
         assert await keys_of(client, b"nested/") == [outer.key]

@@ -11,7 +11,7 @@ from kvorum.cli.shared.cobra import Context, command, flag
 from kvorum.cli.shared.exits import CommandError, Exit, bad_args
 from kvorum.cli.shared.interrupts import unless_interrupted
 from kvorum.cli.shared.pflag import BOOL
-from kvorum.client import Election
+from kvorum.client import Election, ElectionHold
 from kvorum.client import Session as ClientSession
 from kvorum.golang.quote import to_bytes
 
@@ -45,9 +45,10 @@ def elect(call: Context) -> None:
                 await unless_interrupted(interrupted, _observe(session, election))
                 return
             value = to_bytes(call.args[1])
-            if await unless_interrupted(interrupted, _campaigned(election, value)) is None:
+            hold = await unless_interrupted(interrupted, election.campaign(value))
+            if hold is None:
                 raise CommandError(Exit.ERROR, "context canceled")
-            await _lead(session, election, interrupted, opened)
+            await _lead(session, hold, interrupted, opened)
 
     run(call, body)
 
@@ -59,18 +60,13 @@ async def _observe(session: Session, election: Election) -> None:
     raise CommandError(Exit.ERROR, "elect: observer lost")
 
 
-async def _campaigned(election: Election, value: bytes) -> bool:
-    await election.campaign(value)
-    return True
-
-
 async def _lead(
     session: Session,
-    election: Election,
+    hold: ElectionHold,
     interrupted: asyncio.Event,
     opened: ClientSession,
 ) -> None:
-    session.display.get(await session.client.kv.get(election.key, timeout_s=None))
+    session.display.get(await session.client.kv.get(hold.key, timeout_s=None))
     if await unless_interrupted(interrupted, opened.wait_done()) is not None:
         raise CommandError(Exit.ERROR, "elect: session expired")
-    await election.resign()
+    await hold.resign()

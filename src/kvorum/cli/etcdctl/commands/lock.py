@@ -18,7 +18,7 @@ from kvorum.cli.shared.cobra import Context, command, flag
 from kvorum.cli.shared.exits import CommandError, Exit, bad_args
 from kvorum.cli.shared.interrupts import interrupt_event, unless_interrupted
 from kvorum.cli.shared.pflag import INT64
-from kvorum.client import Mutex
+from kvorum.client import MutexHold
 from kvorum.client import Session as ClientSession
 from kvorum.golang.quote import to_bytes, to_text
 
@@ -58,13 +58,13 @@ def lock(call: Context) -> None:
         grace_s = None if words else RELEASE_S_MAX
         opened = session.client.session(ttl_s=call.get_int("ttl"))
         async with until_interrupted(opened, grace_s) as interrupted:
-            mutex = opened.lock(name)
-            if await unless_interrupted(interrupted, _acquired(mutex)) is None:
+            hold = await unless_interrupted(interrupted, opened.lock(name).acquire())
+            if hold is None:
                 raise CommandError(Exit.ERROR, "context canceled")
             if words:
-                await _run_command(mutex, words, interrupted)
+                await _run_command(hold, words, interrupted)
             else:
-                await _hold(session, opened, mutex, interrupted)
+                await _keep(session, opened, hold, interrupted)
 
     run(call, body)
 
@@ -82,27 +82,22 @@ async def until_interrupted(
             await opened.close()
 
 
-async def _acquired(mutex: Mutex) -> bool:
-    await mutex.acquire()
-    return True
-
-
-async def _hold(
-    session: Session, opened: ClientSession, mutex: Mutex, interrupted: asyncio.Event
+async def _keep(
+    session: Session, opened: ClientSession, hold: MutexHold, interrupted: asyncio.Event
 ) -> None:
-    response = await session.client.kv.get(mutex.key, timeout_s=None)
+    response = await session.client.kv.get(hold.key, timeout_s=None)
     if not response.kvs:
         raise CommandError(Exit.ERROR, "lock lost on init")
     session.display.get(response)
     if await unless_interrupted(interrupted, opened.wait_done()) is not None:
         raise CommandError(Exit.ERROR, "session expired")
-    await mutex.release()
+    await hold.release()
 
 
-async def _run_command(mutex: Mutex, words: list[str], interrupted: asyncio.Event) -> None:
+async def _run_command(hold: MutexHold, words: list[str], interrupted: asyncio.Event) -> None:
     variables = {
-        "ETCD_LOCK_KEY": to_text(mutex.key),
-        "ETCD_LOCK_REV": str(mutex.revision),
+        "ETCD_LOCK_KEY": to_text(hold.key),
+        "ETCD_LOCK_REV": str(hold.revision),
     }
     try:
         process = await asyncio.create_subprocess_exec(
@@ -115,9 +110,9 @@ async def _run_command(mutex: Mutex, words: list[str], interrupted: asyncio.Even
                 process.terminate()
         code = await process.wait()
     except OSError as error:
-        await mutex.release()
+        await hold.release()
         raise CommandError(Exit.ERROR, _not_run(words[0], error)) from error
-    await mutex.release()
+    await hold.release()
     if code < 0:
         number = signal.Signals(-code)
         text = SIGNAL_NAMES.get(number.name, number.name.lower())
