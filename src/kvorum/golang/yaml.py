@@ -42,6 +42,8 @@ _UNFINISHED: Final = object()
 _INVALID_MERGE: Final = "map merge requires map or sequence of maps as the value"
 _READ_BYTES: Final = 512
 """The size of go-yaml's input buffer."""
+MERGED_KEYS_MAX: Final = 400_000
+"""The keys that all merges of a document may copy. go-yaml has a limit of that order."""
 
 
 class YamlError(ConfigError):
@@ -86,6 +88,7 @@ class _Builder:
     def __init__(self, events: Iterator[yaml.Event]) -> None:
         self._events = events
         self._anchors: dict[str | None, Any] = {}
+        self._merged_count = 0
         self.line = 1
         """Where the latest value starts."""
 
@@ -132,6 +135,9 @@ class _Builder:
                 for merged in reversed(value) if isinstance(value, list) else [value]:
                     if not isinstance(merged, dict):
                         raise yaml.YAMLError(_INVALID_MERGE)
+                    self._merged_count += len(merged)
+                    if self._merged_count > MERGED_KEYS_MAX:
+                        raise yaml.YAMLError("document contains excessive aliasing")
                     mapping.update(merged)
             elif key is None or isinstance(key, list | dict):
                 line = event.start_mark.line + 1

@@ -81,7 +81,7 @@ def test_reload_keeps_old_pair_only_for_a_new_problem(tmp_path: Path, kind: Kind
     for old, new in product([faults for faults in SUBSETS if "misused" not in faults], repeat=2):
         side = kind(peer_files(tmp_path, case_with(old, serial=1)), NO_LOG)
         peer_files(tmp_path, case_with(new, serial=2))
-        is_kept = bool(seen_by(kind, new) - old)
+        is_kept = bool(seen_by(kind, new) - old) and "expired" not in old
         assert side.certificates()[0].serial == ("1" if is_kept else "2"), (old, new)
         assert side.reload_states()[0][1] == is_kept, (old, new)
 

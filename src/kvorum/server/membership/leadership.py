@@ -22,6 +22,7 @@ from kvorum.errors import (
     StatusError,
     TimeoutConnectionLostError,
     TimeoutLeaderFailError,
+    UnhealthyClusterError,
     WireError,
 )
 from kvorum.golang.text import duration_text
@@ -152,12 +153,13 @@ class Leadership:
         if self._node.leader_id() != self._own_id:
             return
         transferee = self._choose_transferee()
-        if transferee is not None and not await self._transfer(transferee.id):
-            self._log.warn(
-                "leadership transfer failed",
-                local_member_id=hex_id(self._own_id),
-                error=TRANSFER_TOOK_TOO_LONG,
-            )
+        if len(self._cluster.voters()) < 2 or (transferee and await self._transfer(transferee.id)):
+            return
+        self._log.warn(
+            "leadership transfer failed",
+            local_member_id=hex_id(self._own_id),
+            error=TRANSFER_TOOK_TOO_LONG if transferee else UnhealthyClusterError.text,
+        )
 
     def transfer_on_stall(self, waited_s: float) -> None:
         """Start a transfer, because this leader's disk has been stalled for `waited_s`."""

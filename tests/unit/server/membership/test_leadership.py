@@ -210,6 +210,13 @@ async def test_shutdown_of_follower_or_single_member_skips_transfer(member: Loca
     assert member.transfers == []
 
 
+async def test_shutdown_without_a_reachable_peer_logs_the_failed_transfer(member: LocalMember):
+    member.connected_s.clear()
+    await member.leadership.transfer_on_shutdown()
+    assert member.events[-1].message == "leadership transfer failed"
+    assert member.events[-1].fields["error"] == "etcdserver: unhealthy cluster"
+
+
 # Asking the leader.
 
 
