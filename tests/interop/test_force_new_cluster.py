@@ -6,11 +6,13 @@ import json
 
 import pytest
 
+from kvorum.embed.forced_start import MARKER
 from kvorum.proto import rpc_pb2 as rpc
 from tests.cluster import Cluster, command_of, start_cluster
 from tests.interop.params import extended
 from tests.robustness.calls import Calls
 from tests.runbook.commands import etcdctl, output_of
+from tests.runbook.ops_cli import FAILED, kvorum
 
 GRANT_S = 10.0
 
@@ -36,9 +38,9 @@ def scale_out(cluster: Cluster) -> None:
     """Add a member to the cluster of one."""
     target = cluster.targets[0]
     fourth = cluster.add_server("kvorum3.5", state="existing")
-    url = cluster.members[fourth].peer_url
-    output_of(f"--endpoints={target}", "member", "add", "m4", f"--peer-urls={url}")
-    named = f"m1={cluster.members[0].peer_url},m4={url}"
+    name, url = cluster.members[fourth].name, cluster.members[fourth].peer_url
+    output_of(f"--endpoints={target}", "member", "add", name, f"--peer-urls={url}")
+    named = f"m1={cluster.members[0].peer_url},{name}={url}"
     cluster.members[fourth].extra_flags.append(f"--initial-cluster={named}")
     cluster.start(fourth)
     cluster.wait_healthy(0, fourth)
@@ -79,6 +81,39 @@ def test_force_new_cluster_keeps_data_and_accepts_new_member(founders: str, resc
         assert output_of(at, "put", "after", "v") == "OK\n"
         scale_out(cluster)
         assert etcdctl(at, "endpoint", "health", "--cluster").returncode == 0
+
+
+def test_leftover_flag_removes_no_running_member_and_recovers_a_second_time() -> None:
+    """Stock removes the new member. The flag is a variable, which only a metric shows remotely."""
+    with start_cluster(["kvorum3.5"] * 3) as cluster:
+        lose_two(cluster, "kvorum3.5")
+        last, at = cluster.members[0], f"--endpoints={cluster.targets[0]}"
+        last.env["ETCD_FORCE_NEW_CLUSTER"] = "true"
+        last.start()
+        cluster.wait_healthy(0)
+        assert "force-new-cluster" not in kvorum("doctor", at).stdout
+        scale_out(cluster)
+        done = kvorum("doctor", at)
+        assert (done.returncode, "m1 runs with force-new-cluster" in done.stdout) == (FAILED, True)
+
+        last.kill9()
+        last.start()
+        assert last.wait_exit() == 1
+        assert "would remove running members: m4." in last.log_text()
+        del last.env["ETCD_FORCE_NEW_CLUSTER"]
+        last.start()
+        cluster.wait_healthy(0, 3)
+        assert "m4" in output_of(at, "member", "list")
+        assert not (last.data_dir / "member" / MARKER).exists()
+
+        for _ in range(2):  # the second time, the flag is left over and m5 is lost
+            cluster.kill(0)
+            cluster.kill(len(cluster.members) - 1)
+            last.env["ETCD_FORCE_NEW_CLUSTER"] = "true"
+            last.start()
+            cluster.wait_healthy(0)
+            assert output_of(at, "member", "list").count("\n") == 1
+            scale_out(cluster)
 
 
 def test_force_new_cluster_on_empty_directory_starts_normally() -> None:

@@ -212,6 +212,7 @@ def test_only_bootstrap_reads_the_names_of_a_members_directories() -> None:
     assert found == {
         # before the member opens its files
         "embed/bootstrap.py": {"wal_path"},
+        "embed/forced_start.py": {"member_path", "wal_path"},
         "embed/member.py": {"data_path"},
         "embed/tls.py": {"data_path"},  # TLS files go by name
         # for messages

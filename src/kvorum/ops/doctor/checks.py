@@ -60,6 +60,13 @@ def check_own_certificates(tls: TlsOptions | None) -> Findings:
         yield certificate_finding(Path(path).name, path, until)
 
 
+def _forced_members(evidence: Evidence) -> Findings:
+    for label in evidence.forced if len(evidence.view.members) > 1 else ():
+        text = f"{label} runs with force-new-cluster, so a restart can remove all other members"
+        fix = "Remove the flag, its variable or its key in the file, and then restart the member."
+        yield Finding(PROBLEM, Check.FORCED, label, "still set", text, fix)
+
+
 def _versions(evidence: Evidence) -> Findings:
     versions = {
         member.label: _numbers(member.status.version)
@@ -369,6 +376,7 @@ def certificate_finding(
 
 CHECKS: tuple[Callable[[Evidence], Findings], ...] = (
     *HEALTH_CHECKS,
+    _forced_members,
     _tokens,
     _versions,
     _unpatched_members,

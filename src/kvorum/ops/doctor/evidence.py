@@ -4,13 +4,14 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Awaitable, Callable
+from contextlib import suppress
 from dataclasses import dataclass, field
 from datetime import datetime
 from functools import partial
 from time import monotonic
 
 from kvorum.client import Client, TlsOptions, describe
-from kvorum.errors import WireError
+from kvorum.errors import KvorumError, WireError
 from kvorum.ops.cluster_status import ClusterView, MemberView, fetch_cluster_status
 from kvorum.ops.doctor.findings import Finding
 from kvorum.ops.doctor.peer_access import check_peer_access
@@ -21,6 +22,8 @@ from kvorum.ops.http_probes import HttpProbe, peer_certificate_until, probe_memb
 from kvorum.ops.keys.busy import Busiest, find_busiest
 from kvorum.ops.member_reads import read_revision
 from kvorum.ops.unpatched_members import Unpatched, exposed, find_unpatched
+from kvorum.ops.upgrade.process_lookup import find_process
+from kvorum.ops.upgrade.settings import forcing_setting, settings_of
 from kvorum.ops.verify.comparison import Comparison, compare_members
 
 NOT_REQUESTED = "not requested"
@@ -52,6 +55,8 @@ class Evidence:
     """By label; empty if the client has no token."""
     peer_urls: list[Finding] = field(default_factory=list)
     """Already judged, because what that check asks depends on the earlier answers."""
+    forced: list[str] = field(default_factory=list)
+    """The labels of the members that run with `force-new-cluster`."""
     peer_access: list[Finding] = field(default_factory=list)
 
 
@@ -101,9 +106,19 @@ async def collect_evidence(
         peer_certificates=certificates,
         unpatched=await exposed(client, view, await find_unpatched(client, view, probes)),
         accepts_token=await probe_token(client, view) if view.leader_id else {},
+        forced=[member.label for member in reached if _is_forced(view, member, probes[member.id])],
         peer_urls=await check_peer_urls(view, probes, certificates, tls, verify=verify),
         peer_access=await check_peer_access(view, certificates, tls, verify=verify),
     )
+
+
+def _is_forced(view: ClusterView, member: MemberView, probe: HttpProbe) -> bool:
+    """Kvorum tells in a metric. A stock member's variables and file are visible only locally."""
+    settings = settings_of(probe.command_line)
+    with suppress(KvorumError, OSError):
+        if process := find_process(view.id, member.id):
+            settings = settings_of(process.args(), process)
+    return bool(probe.values.get("kvorum_server_force_new_cluster") or forcing_setting(settings))
 
 
 async def _busiest(client: Client, view: ClusterView, seconds: float) -> Busiest | str:

@@ -34,6 +34,7 @@ SERVER: tuple[Family, ...] = (
         "server_go_version",
     ),
     gauge("kvorum_server_compiled", "1 in the compiled build, 0 in pure Python."),
+    gauge("kvorum_server_force_new_cluster", "1 if it runs with --force-new-cluster, else 0."),
     gauge("etcd_server_id", "Always 1; the label is the member ID in hex.", "server_id"),
     gauge(
         "etcd_server_feature_enabled", "1 if the feature gate is enabled, else 0.", "name", "stage"
