@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING
 from kvorum.auth.options import check_auth
 from kvorum.cluster.urls import escaped, parse_url, split_url
 from kvorum.config.options import STOP_FORMATS
+from kvorum.config.protection import check_protection
 from kvorum.config.tls import check_tls
 from kvorum.errors import ConfigError
 from kvorum.golang.text import NS_PER_S, format_duration
@@ -91,6 +92,7 @@ def check(config: Config) -> None:
     check_tls(config)
     check_auth(config)
     _check_tls_files(config)
+    check_protection(config)
     server_version(config.emulated_version)
     _check_format_on_stop(config)
     check_bounds(config)

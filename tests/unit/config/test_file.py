@@ -35,6 +35,12 @@ def mistyped(line: str, found: str, wanted: str) -> tuple[str, str]:
     return line, f"{_DECODING} {found} into Go struct field {field} of type {wanted}"
 
 
+def test_merges_that_copy_too_many_keys_are_rejected(tmp_path: Path) -> None:
+    keys = ", ".join(f"k{number}: 1" for number in range(1_000))
+    with pytest.raises(ConfigError, match="excessive aliasing"):
+        load(tmp_path, f"a: &a {{{keys}}}\nb: [{'{<<: *a},' * 1_000}]")
+
+
 def test_every_kind_of_value_is_read(tmp_path: Path) -> None:
     config = load(
         tmp_path,
@@ -171,7 +177,7 @@ def test_default_sections_and_unknown_keys_are_harmless(tmp_path: Path) -> None:
     path = tmp_path / "etcd.yml"
     path.write_text("peer-transport-security: {auto-tls: false}\nnosuch: 1\nsocket-options:\n")
     settings = read_config_file(str(path))
-    assert settings.unknown == ["nosuch"]
+    assert list(settings.unknown) == ["nosuch"]
     assert assemble(settings.given, from_file=True).name == "default"
 
 
@@ -219,7 +225,7 @@ peer-transport-security:
   skip-client-san-verification: true
 """)
     settings = read_config_file(str(path))
-    assert settings.unknown == ["client-transport-security.nosuch"]
+    assert list(settings.unknown) == ["client-transport-security.nosuch"]
     config = assemble(settings.given, from_file=True)
     assert (config.cert_file, config.key_file, config.trusted_ca_file) == ("a", "b", "c")
     assert config.client_cert_auth

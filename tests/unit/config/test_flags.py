@@ -196,8 +196,8 @@ def test_every_config_field_is_used() -> None:
         "set_member_local_addr": "local_address",
         "wal_dir": "wal_path",
     }
-    # How long made certificates are valid: without TLS it has no effect in etcd either.
-    names = [field.name for field in fields(Config) if field.name != "self_signed_cert_validity"]
+    always_on = "lease_checkpoint_persist"  # as in etcd from cluster version 3.6
+    names = [field.name for field in fields(Config) if field.name != always_on]
     for path in source.rglob("*.py"):
         in_config = path.parent.name == "config" and path.name in definitions
         if in_config or path.name == "options.py":

@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Callable, Iterator, Sequence
+from dataclasses import dataclass
 
 from kvorum.ops.cluster_status import ClusterView, MemberView
 from kvorum.ops.command_line import is_kvorum
@@ -15,29 +16,38 @@ from kvorum.ops.upgrade.preflight import (
     named,
     next_version,
 )
+from kvorum.ops.upgrade.process_lookup import Process, find_process
 from kvorum.ops.upgrade.restart_safety import Need
 from kvorum.ops.upgrade.rollout import Rollout
 from kvorum.ops.upgrade.swaps import BinarySwap
 from kvorum.ops.upgrade.target import Target
 from kvorum.proto.versions import Version, parse_version
 
+CheckRelease = Callable[[MemberView, Sequence[str], Process | None], Iterator[PreflightFinding]]
+"""Loads a Kvorum member's configuration as this release would. That takes a higher layer."""
+
 
 async def upgrade_findings(
-    invocation: Invocation, view: ClusterView, version: Version
+    invocation: Invocation, view: ClusterView, version: Version, check_release: CheckRelease
 ) -> list[PreflightFinding]:
-    """Return what keeps the cluster from running `version`."""
+    """Return what keeps the cluster from running `version`, with this release of Kvorum."""
     command_lines = {
         member.id: (await invocation.probe(member)).command_line
         for member in view.members
         if member.status
     }
     findings = check_upgrade(view, version, command_lines, has_credentials=bool(invocation.user))
+    for member in (member for member in view.members if member.status):
+        process = find_process(view.id, member.id)
+        findings += check_release(member, command_lines[member.id], process)
     return findings + named("v2-data", check_v2_data(view, version, command_lines))
 
 
+@dataclass
 class Upgrade(Rollout):
     """A rolling upgrade to `options.to`, by default the next minor version."""
 
+    check_release: CheckRelease
     is_migration = False
 
     async def choose_target(self, view: ClusterView, journal: Journal) -> Target:
@@ -54,7 +64,7 @@ class Upgrade(Rollout):
     ) -> list[PreflightFinding]:
         if not (pending or view.find_problems()):
             return []
-        return await upgrade_findings(self.invocation, view, target.version)
+        return await upgrade_findings(self.invocation, view, target.version, self.check_release)
 
     async def prepare(
         self, view: ClusterView, target: Target, member: MemberView, swap: BinarySwap | None

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from kvorum.cli.kvorum.commands.upgrade.preflight import check_release
 from kvorum.cli.kvorum.runner import Operation, Outcome, connection_flags, run_operation
 from kvorum.cli.shared.cobra import Context, command, flag
 from kvorum.cli.shared.exits import CommandError
@@ -24,6 +25,9 @@ to_flag = flag("to", STRING, "", "the target version, e.g. 3.6  [default: the ne
 It checks members, versions, flags and v2 data, and changes nothing. The exit code is 1 if a finding
 blocks the upgrade.
 
+It also checks that this release of Kvorum would start with each Kvorum member's settings. So before
+you install a new release, run its `kvorum` with --to set to the current etcd version.
+
   kvorum upgrade check --to=3.6
 """,
     args_count=0,
@@ -39,8 +43,8 @@ async def _check(operation: Operation) -> None:
     given = operation.call.get_str("to")
     target = parse_version(given).cluster if given else next_version(view)
     pending = members_to_upgrade(view, target)
-    findings = await upgrade_findings(operation, view, target)
-    findings += await check_restarts(operation, view, pending, local=False)
+    findings = await upgrade_findings(operation, view, target, check_release)
+    findings += await check_restarts(operation, view, view.members, local=False)
     if loss := await find_loss(operation, view):
         findings.append(PreflightFinding("", loss.reason, f"First {loss.instead} to `upgrade run`"))
     blocked = any(finding.blocks for finding in findings)
@@ -48,8 +52,9 @@ async def _check(operation: Operation) -> None:
     if not pending:
         lines = [f"All members run {target.short}."]
     lines += [finding.text for finding in findings]
-    if pending and not blocked:
-        lines.append("No blockers. `kvorum upgrade run` compares the members' data, and upgrades.")
+    if not blocked:
+        next_step = " `kvorum upgrade run` compares the members' data, and upgrades."
+        lines.append(f"No blockers.{next_step if pending else ''}")
     operation.result(
         {
             "to": target.short,

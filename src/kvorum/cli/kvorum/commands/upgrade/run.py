@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from kvorum.cli.kvorum.commands.upgrade import rolling
 from kvorum.cli.kvorum.commands.upgrade.check import to_flag
+from kvorum.cli.kvorum.commands.upgrade.preflight import check_release
 from kvorum.cli.kvorum.runner import (
     Operation,
     connection_flags,
@@ -51,5 +52,5 @@ def run(call: Context) -> None:
 
 
 async def _run(operation: Operation) -> None:
-    upgrade = Upgrade(operation, rolling.rollout_options(operation))
+    upgrade = Upgrade(operation, rolling.rollout_options(operation), check_release)
     rolling.show_rollout(operation, await upgrade.execute())
