@@ -69,8 +69,8 @@ class Sender:
         """Headers or data were sent; see `PingPolicy.note_sent`."""
         self.pending_ping_ack = b""
         """A delayed PING ACK. The owner calls `send_ping_ack` within `pings.PING_ACK_DELAY_S`."""
-        self.response_state = 0
-        """Our entries in the client's dynamic table; see `rpc.grpc.responses`."""
+        self.table_entries = 0
+        """How many entries we have in the client's dynamic table; see `rpc.grpc.responses`."""
         self.table_allowed = True
         """The client's dynamic table has the default size, so responses may use it."""
         self.flush_now = wake

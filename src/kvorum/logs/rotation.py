@@ -141,10 +141,10 @@ class RotatedFile:
         now = datetime.now(UTC)
         if self._rotation.local_time:
             now = now.astimezone()
-        name = self._old_name(now)
+        name = self._rotated_name(now)
         while self._is_taken(name):  # two rotations in one millisecond
             now += timedelta(milliseconds=1)
-            name = self._old_name(now)
+            name = self._rotated_name(now)
         mode = self._path.stat().st_mode & 0o777
         self._path.rename(self._path.with_name(name))
         begun = self._path.open("ab", buffering=0)
@@ -157,7 +157,7 @@ class RotatedFile:
         """Check the plain name first: it is deleted only after the compressed file exists."""
         return any(self._path.with_name(one).exists() for one in (name, name + _GZIP))
 
-    def _old_name(self, time: datetime) -> str:
+    def _rotated_name(self, time: datetime) -> str:
         stamp = f"{time:%Y-%m-%dT%H-%M-%S}.{time.microsecond // 1000:03d}"
         return f"{self._path.stem}-{stamp}{self._path.suffix}"
 

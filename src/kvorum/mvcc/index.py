@@ -419,8 +419,10 @@ class KeyIndex:
         yield removed
 
     def _sweep_chunk(self, position: int, bound: bytes, tombstone_bound: bytes) -> list[bytes]:
-        # Unpacking a chunk temporarily is twice as fast as changing it in place.
-        unpacked, removed = dict(self.packed.chunks[position].items()), list[bytes]()
+        """Sweep a packed chunk as a dict, which is twice as fast as changing it in place."""
+        unpacked = dict(self.packed.chunks[position].items())
+        removed: list[bytes] = []
+        # `_sweep_key` changes the keys that it finds in `records`, so the chunk stands in for that.
         loose, self.records = self.records, unpacked
         for key, record in list(unpacked.items()):
             removed += self._sweep_key(key, record, bound, tombstone_bound)

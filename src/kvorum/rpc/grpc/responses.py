@@ -1,7 +1,7 @@
 """Header blocks of gRPC responses.
 
 A successful response's blocks take two or three bytes, because we insert two entries into the
-client's HPACK dynamic table once. `Sender.response_state` tracks which are there.
+client's HPACK dynamic table once. `Sender.table_entries` tracks which are there.
 
 Source: gRPC over HTTP/2, "Responses"; RFC 7541, sections 2.3.2 and 6.
 """
@@ -22,15 +22,17 @@ _STATUS_OK: Final = (b"grpc-status", b"0")
 _STATUS_200: Final = b"\x88"
 
 # Headers and trailers of a successful response, by the content of the client's table: nothing, the
-# content type, or both (the status then has the lower index). Building a block advances the state,
+# content type, or both (the status then has the lower index). Building a block can add an entry,
 # so blocks must be sent in the order in which they are built.
 _START: Final = (
     _STATUS_200 + indexed_literal(*_CONTENT_TYPE),
     _STATUS_200 + b"\xbe",
     _STATUS_200 + b"\xbf",
 )
+_TABLE_EMPTY: Final = 0
+_TABLE_WITH_TYPE: Final = 1
 _TABLE_FULL: Final = 2
-"""The state with both entries, from the second response on."""
+"""Both entries are there from the second response on."""
 _OK: Final = (literal(*_STATUS_OK), indexed_literal(*_STATUS_OK), b"\xbe")
 _NO_TABLE_START: Final = _STATUS_200 + literal(*_CONTENT_TYPE)
 _NO_TABLE_OK: Final = literal(*_STATUS_OK)
@@ -42,10 +44,10 @@ def start_block(stream: Stream) -> bytes:
     connection = stream.connection
     if not connection.table_allowed:
         return _NO_TABLE_START
-    state = connection.response_state
-    if state == 0:
-        connection.response_state = 1
-    return _START[state]
+    entries = connection.table_entries
+    if entries == _TABLE_EMPTY:  # this block adds the content type
+        connection.table_entries = _TABLE_WITH_TYPE
+    return _START[entries]
 
 
 def ok_block(stream: Stream) -> bytes:
@@ -55,10 +57,10 @@ def ok_block(stream: Stream) -> bytes:
         return _NO_TABLE_OK
     if stream.pending is not None:
         return _NO_TABLE_OK  # sent later, when the table may have changed
-    state = connection.response_state
-    if state == 1:
-        connection.response_state = 2
-    return _OK[state]
+    entries = connection.table_entries
+    if entries == _TABLE_WITH_TYPE:  # this block adds the status
+        connection.table_entries = _TABLE_FULL
+    return _OK[entries]
 
 
 _FIRST_FRAME: Final = bytes((0, 0, 2, HEADERS, END_HEADERS))
@@ -87,7 +89,7 @@ def send_ok(stream: Stream, response: bytes) -> bool:
     length = len(response)
     size = length + HEAD_BYTES
     if (
-        connection.response_state != _TABLE_FULL
+        connection.table_entries != _TABLE_FULL
         or size > connection.window
         or size > stream.window
         or size > FRAME_BYTES_MAX
