@@ -188,7 +188,7 @@ async def test_defrag_discards_history_only_on_request() -> None:
             for flags in ([], ["--auto-disalarm"], ["--keep-revisions=1", "--compaction=false"]):
                 done = kvorum("defrag", at, *flags)
                 assert done.returncode == DONE
-                assert "nothing was compacted, so old revisions still take space" in done.stderr
+                assert "nothing was compacted, so any old revisions still take" in done.stderr
                 assert (await client.kv.get(b"large", revision=2)).kvs
             done = kvorum("defrag", at, env={"ETCD_DEFRAG_KEEP_REVISIONS": "0"})
             assert "compacted up to revision 21" in done.stderr
