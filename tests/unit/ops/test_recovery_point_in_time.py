@@ -7,6 +7,7 @@ import pytest
 from kvorum.cli.kvorum.backup_listing import catalog_text
 from kvorum.errors import ConfigError
 from kvorum.ops.backup.catalog.layout import Backup, Catalog, Segment, Unusable, format_time
+from kvorum.ops.backup.catalog.origin import REPLACES
 from kvorum.ops.errors import OperationError
 from kvorum.ops.recovery.point_in_time import RestoreTarget, choose_backups
 from tests.cases import for_each
@@ -40,6 +41,10 @@ def backup(
         hash_kv=0,
         segments=(chunk,) if last > revision else (),
     )
+
+
+def successor(restored: Backup, *lineages: str) -> Backup:
+    return replace(restored, origin=dict.fromkeys(lineages or ["one"], REPLACES))
 
 
 def chosen(goal: RestoreTarget, *backups: Backup) -> str:
@@ -108,10 +113,10 @@ def test_single_backup_in_a_lineage_of_its_own_does_not_hide_the_service() -> No
 
 
 def test_restored_cluster_is_not_mistaken_for_the_one_before() -> None:
-    restored = backup("restored", 120, 4000, 130, 4100, lineage="two")
+    restored = successor(backup("restored", 120, 4000, 130, 4100, lineage="two"))
     assert chosen(RestoreTarget(), FIRST, SECOND, restored) == "restored"
     assert chosen(RestoreTarget(time_ms=2500), FIRST, SECOND, restored) == "second"
-    other = backup("other", 5, 4000, 6, 4100, cluster="b", lineage="two")
+    other = successor(backup("other", 5, 4000, 6, 4100, cluster="b", lineage="two"))
     for goal in (RestoreTarget(revision=250), RestoreTarget(time_ms=2500)):
         with pytest.raises(ConfigError, match=r"--lineage=one \(cluster a\) has revisions 50-300"):
             chosen(goal, FIRST, SECOND, other)
@@ -131,10 +136,28 @@ def test_older_state_is_not_reported_as_newest() -> None:
     behind_gap = replace(SECOND.segments[0], first=310, last=320)
     with pytest.raises(OperationError, match=r"gap after revision 300.*--to-revision=300"):
         chosen(RestoreTarget(), replace(SECOND, stranded=(behind_gap,)))
-    catalog = Catalog([SECOND], [Unusable("000009-20261217T134500Z-3fa9", "Permission denied")])
-    with pytest.raises(OperationError, match=r"000009.*Permission denied"):
-        choose_backups(catalog, RestoreTarget())
+    catalog = Catalog([SECOND], [Unusable("000009-20261217T134500Z-3fa9", "it is corrupt")])
+    for goal in (RestoreTarget(), RestoreTarget(lineage="one")):
+        with pytest.raises(OperationError, match=r"000009.*is corrupt"):
+            choose_backups(catalog, goal)
     assert choose_backups(catalog, RestoreTarget(revision=300)) == [SECOND]
+
+
+@for_each(
+    "goal",
+    [
+        RestoreTarget(),
+        RestoreTarget(lineage="one"),
+        RestoreTarget(revision=250),
+        RestoreTarget(time_ms=2500),
+    ],
+)
+def test_unreadable_old_backup_fails_every_restore_that_names_none(goal: RestoreTarget) -> None:
+    catalog = Catalog([SECOND], [Unusable("first", "503", is_unreadable=True)])
+    with pytest.raises(OperationError, match=r"503.*--backup"):
+        choose_backups(catalog, goal)
+    assert choose_backups(catalog, replace(goal, backup="second")) == [SECOND]
+    assert "newest" not in catalog_text(catalog)
 
 
 @pytest.mark.parametrize("goal", [RestoreTarget(), RestoreTarget(revision=150)])
@@ -145,7 +168,8 @@ def test_clusters_that_ran_at_once_need_a_lineage(goal: RestoreTarget) -> None:
     assert chosen(replace(goal, lineage="two"), *backups) == "other"
 
 
-DRILL = backup("drill", 900, 2500, 910, 2600, cluster="b", lineage="two")
+DRILL = successor(backup("drill", 900, 2500, 910, 2600, cluster="b", lineage="two"))
+"""It has a peer URL of the live cluster."""
 
 
 @for_each("goal", [RestoreTarget(), RestoreTarget(revision=905), RestoreTarget(time_ms=2550)])
@@ -162,7 +186,8 @@ def test_segment_after_a_drill_began_needs_a_lineage(goal: RestoreTarget) -> Non
 
 
 def test_time_in_an_earlier_lineage_beside_another_cluster_needs_a_lineage() -> None:
-    backups = SECOND, DRILL, backup("later", 450, 4000, 460, 4100, lineage="three")
+    later = backup("later", 450, 4000, 460, 4100, lineage="three")
+    backups = SECOND, DRILL, successor(later, "one", "two")
     assert chosen(RestoreTarget(), *backups) == "later"
     with pytest.raises(ConfigError, match=r"share this store.*=two .*=one "):
         chosen(RestoreTarget(time_ms=2550), *backups)

@@ -5,25 +5,24 @@ from __future__ import annotations
 from collections.abc import Iterator
 
 from kvorum.cli.kvorum.table import format_table
-from kvorum.ops.backup.catalog.choice import choose_lineage
 from kvorum.ops.backup.catalog.layout import Catalog, format_time
 from kvorum.ops.backup.catalog.lineage import Lineage, format_ranges, group_lineages
+from kvorum.ops.backup.catalog.listing import choice_document
 from kvorum.ops.implementation import KVORUM
 from kvorum.ops.output import pluralize
 
 
 def catalog_text(catalog: Catalog) -> str:
-    lineages = group_lineages(catalog.backups)
-    refusal = choose_lineage(catalog.backups).refusal if lineages else ""
+    choice = choice_document(catalog)
     parts = [
-        "\n".join(_lineage_lines(lineage, is_newest=lineage is lineages[-1] and not refusal))
-        for lineage in lineages
+        "\n".join(_lineage_lines(lineage, is_newest=lineage.id == choice["lineage"]))
+        for lineage in group_lineages(catalog.backups)
     ]
     parts += [
         f"{entry.directory}  cannot be restored: {entry.reason}" for entry in catalog.unusable
     ]
-    if refusal:
-        parts.append(f"{refusal}, so a restore needs --lineage or --backup")
+    if choice["choices"]:
+        parts.append(f"{choice['refusal']}, so a restore needs --lineage or --backup")
     return "\n\n".join(parts) or "no complete backup"
 
 

@@ -1,11 +1,11 @@
 """Lineages: the backups of one history of one cluster, like a PostgreSQL timeline.
 
-A revision number is meaningful only within a lineage. A full backup joins one if continuity can be
-verified: the cluster ID is the same, none of the revision, the Raft offset (`position`) and the
-compaction revision went back, no witness differs, and at least one is still there. Witnesses are
-checksums of a snapshot's newest rows, which a restore undoes, and of its oldest live rows, which
-tend to survive compactions. If segments go beyond the last snapshot, the witness of their last
-revision must be there: the history may have forked among them.
+A revision number is meaningful only within a lineage. A full backup contradicts one if it has
+another cluster ID, if the revision, the Raft offset (`position`) or the compaction revision went
+back, or if a witness differs. Witnesses are checksums of a snapshot's newest rows, which a restore
+undoes, and of its oldest live rows, which tend to survive compactions. A witness that is still
+there verifies continuity. If segments go beyond the last snapshot, only that of their last revision
+does: the history may have forked among them.
 """
 
 from __future__ import annotations
@@ -13,6 +13,7 @@ from __future__ import annotations
 import zlib
 from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass
+from functools import cached_property
 from itertools import chain, islice
 from typing import Final
 
@@ -20,7 +21,7 @@ from kvorum.datadir.hashkv import live_rows
 from kvorum.mvcc.keyvalue import key_of, without_value
 from kvorum.mvcc.revision import TOMBSTONE_MARK, first_row, is_tombstone, main_of, row_key
 from kvorum.ops.backup.catalog.codec import ENCRYPTED
-from kvorum.ops.backup.catalog.layout import Backup
+from kvorum.ops.backup.catalog.layout import Backup, Segment
 from kvorum.ops.backup.catalog.position import Position
 from kvorum.ops.verify.verdict import SAME, Verdict
 from kvorum.storage.buckets import KEY
@@ -29,14 +30,14 @@ from kvorum.storage.files import DatabaseFile
 WITNESSES_MAX: Final = 32
 """The limit for each of the two kinds of witness."""
 CANDIDATES_MAX: Final = 10_000
-SUPERSEDED_MAX: Final = 1000
-"""Keeps a manifest within its size limit."""
+OTHERS_MAX: Final = 500
+"""The most other lineages that a manifest names. This keeps it within its size limit."""
 
 Span = tuple[int, int]
 """First and last revision."""
 
 
-@dataclass(frozen=True, slots=True)
+@dataclass(frozen=True)
 class Lineage:
     """The backups of one history, oldest first; never empty."""
 
@@ -64,22 +65,33 @@ class Lineage:
     def newest_ms(self) -> int:
         return max(backup.newest_ms for backup in self.backups)
 
-    @property
+    @cached_property
     def newest_known(self) -> int:
         """The latest revision in any file, restorable or not."""
-        stranded = (segment.last for backup in self.backups for segment in backup.stranded)
-        return max(self.newest, *stranded, 0)
+        return max([self.newest, *(segment.last for segment in self.last_segments)])
+
+    @cached_property
+    def last_segments(self) -> list[Segment]:
+        """The end of each chain, and the segments that it does not reach."""
+        return [one for backup in self.backups for one in (*backup.segments[-1:], *backup.stranded)]
 
     @property
     def witnesses(self) -> dict[bytes, tuple[int, str]]:
         """The checksum and file of each witness of its last snapshot and later segment, by row."""
         last = self.last
         witnesses = {bytes.fromhex(row): (crc, last.file) for row, crc in last.witnesses.items()}
-        segments = (one for backup in self.backups for one in (*backup.segments, *backup.stranded))
-        tail = max(segments, key=lambda segment: segment.last, default=None)
+        tail = max(self.last_segments, key=lambda segment: segment.last, default=None)
         if tail and tail.predecessor and tail.last > last.revision:  # format 1 has neither
             witnesses[row_key(tail.last)] = tail.witness, tail.name
         return witnesses
+
+    @cached_property
+    def checksums(self) -> dict[tuple[bytes, bool], int]:
+        """All its witnesses, by row and by whether the file is encrypted, which changes them."""
+        found = [(row, file, checksum) for row, (checksum, file) in self.witnesses.items()]
+        for one in self.backups:
+            found += [(bytes.fromhex(row), one.file, crc) for row, crc in one.witnesses.items()]
+        return {(row, file.endswith(ENCRYPTED)): checksum for row, file, checksum in found}
 
     @property
     def ranges(self) -> list[Span]:
@@ -102,47 +114,20 @@ class Lineage:
 
 
 def group_lineages(backups: Iterable[Backup]) -> list[Lineage]:
-    """Group backups, given in the order of writing. The most recent history comes last."""
+    """Group backups, given in the order of writing, and sort by the last one with a quorum."""
     grouped: dict[str, list[Backup]] = {}
     for backup in backups:
         if not backup.without_quorum:  # only a quorum shows that a history is still the cluster's
             grouped[backup.lineage] = grouped.pop(backup.lineage, [])
         grouped.setdefault(backup.lineage, []).append(backup)
     lineages = [Lineage(sorted(found, key=lambda one: one.revision)) for found in grouped.values()]
-    lineages.sort(key=lambda lineage: (1, 0) if lineage.with_quorum else (0, lineage.newest))
-    for lineage in sorted(lineages[:-1], key=lambda lineage: not lineage.with_quorum):
-        if _is_ahead(lineage, lineages):
-            lineages.remove(lineage)
-            lineages.append(lineage)
-    return lineages
-
-
-def _is_ahead(lineage: Lineage, lineages: Sequence[Lineage]) -> bool:
-    """Return whether a lineage is more recent than the last one, which was written after it."""
-    last = lineages[-1]
-    if last.last.cluster_id != lineage.last.cluster_id or not last.with_quorum:
-        return False
-    superseded = last.with_quorum[-1].supersedes.get(lineage.id)
-    if not lineage.with_quorum:  # its member may hold any of the cluster's earlier histories
-        own = (other for other in lineages if other.last.cluster_id == lineage.last.cluster_id)
-        others = (other.newest_known for other in own if other is not lineage)
-        return superseded is None and lineage.newest > max(others)
-    # A single backup that could not verify continuity must not hide a service's ongoing lineage.
-    current = Lineage(lineage.with_quorum)
-    if superseded is None:  # written concurrently, or by an earlier release
-        return current.newest > last.newest and current.newest_ms > last.newest_ms
-    return current.newest > superseded and current.newest >= last.newest
+    return sorted(lineages, key=lambda lineage: bool(lineage.with_quorum))
 
 
 def superseded_by(backup: Backup, lineages: Iterable[Lineage]) -> dict[str, int]:
     """Return `Backup.supersedes` for a new backup."""
-    reached = [
-        (lineage.id, lineage.newest_known)
-        for lineage in lineages
-        if lineage.id != backup.lineage
-        and (lineage.with_quorum or lineage.newest_known > backup.revision)
-    ]
-    return {} if backup.without_quorum else dict(reached[-SUPERSEDED_MAX:])
+    reached = [(one.id, one.newest_known) for one in lineages if one.id != backup.lineage]
+    return dict(reached[-OTHERS_MAX:])
 
 
 def format_ranges(spans: Iterable[Span]) -> str:

@@ -18,7 +18,7 @@ from kvorum.ops.backup.catalog.layout import (
     catalog_of,
     list_backups,
     list_files,
-    read_backup,
+    read_directory,
     read_manifest,
 )
 from kvorum.ops.backup.catalog.lineage import group_lineages
@@ -41,8 +41,7 @@ def read_recent(store: Store, anchors: Anchors = lambda _: ()) -> Catalog:
 
     def list_chain(directory: str) -> bool:
         if directory not in files:
-            files[directory] = list_files(store, directory)
-            entries[directory] = read_backup(store, directory, files[directory])
+            entries[directory], files[directory] = read_directory(store, directory)
         return isinstance(entry := entries[directory], Backup) and bool(entry.segments)
 
     count = 0

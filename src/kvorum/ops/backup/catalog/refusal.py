@@ -31,14 +31,17 @@ def describe_option(lineage: Lineage) -> str:
 def warn_of_refusal(store: Store, report_progress: ProgressCallback) -> None:
     """Warn if a restore from a store needs a flag, while the operator has time to look into it."""
     try:
-        backups = read_recent(store).backups
+        catalog = read_recent(store)
+        read_error = catalog.read_error
     except StoreError as error:
-        report_progress(f"warning: not checked whether a restore needs --lineage: {error}")
-        return
-    if backups and (choice := choose_lineage(backups)).refusal:
+        read_error = str(error)
+    if read_error:
+        report_progress(f"warning: not checked whether a restore needs --lineage: {read_error}")
+    elif catalog.backups and (choice := choose_lineage(catalog.backups)).refusal:
         report_progress(
             f"warning: a restore from {store.url} would refuse to choose between the lineages"
-            f" {', '.join(one.id for one in choice.options)}, because {choice.refusal}. Compare"
-            " them with `kvorum backup --list --store=STORE`. Then move the unwanted ones out of"
-            " the store, or restore with --lineage"
+            f" {', '.join(one.id for one in choice.options)}, because {choice.refusal}. To end"
+            " that, find the lineage with the right data, and move the backups of all others out"
+            " of this store and any secondary one. `kvorum backup --list --store=STORE` shows"
+            " their directories. Until then, a restore needs --lineage"
         )

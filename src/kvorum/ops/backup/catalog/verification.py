@@ -14,8 +14,7 @@ from kvorum.ops.backup.catalog.layout import (
     Unusable,
     catalog_of,
     list_backups,
-    list_files,
-    read_backup,
+    read_directory,
 )
 from kvorum.ops.backup.stores.errors import StoreError
 from kvorum.ops.backup.stores.store import Store
@@ -60,7 +59,7 @@ def verify_store(
     directories, damage = list_backups(store), list[str]()
 
     def verify(name: str) -> Backup | Unusable | None:
-        backup = read_backup(store, name, list_files(store, name))
+        backup, _ = read_directory(store, name)
         if not isinstance(backup, Backup):
             return backup
         report_progress(f"verifying {name} and {pluralize(len(backup.segments), 'segment')}")

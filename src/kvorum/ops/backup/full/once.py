@@ -9,7 +9,7 @@ from functools import partial
 
 from kvorum.clock import unix_ms
 from kvorum.errors import KvorumError
-from kvorum.ops.backup.catalog.layout import FORMAT, Backup, new_directory_name
+from kvorum.ops.backup.catalog.layout import FORMAT, Backup, Catalog, new_directory_name
 from kvorum.ops.backup.catalog.lineage import Lineage, group_lineages
 from kvorum.ops.backup.catalog.recent import read_recent
 from kvorum.ops.backup.catalog.refusal import warn_of_refusal
@@ -20,7 +20,6 @@ from kvorum.ops.backup.full.maintenance import StoreMaintenance
 from kvorum.ops.backup.full.retention import Retention, expired_in_lineage
 from kvorum.ops.backup.full.sources import choose_members, corrupt_members, current_members
 from kvorum.ops.backup.stores.fanout import is_busy, to_daemon_thread, wait_until_idle
-from kvorum.ops.backup.stores.store import Store
 from kvorum.ops.cluster_status import ClusterView, member_client
 from kvorum.ops.errors import OperationError
 
@@ -53,6 +52,7 @@ async def back_up_once(job: BackupJob) -> Backup:
         await attempt(maintenance.prune(store, taken))
     for store in (store for store in job.stores if store in taken.stores or not failures):
         await to_daemon_thread(warn_of_refusal, store, job.report_progress)
+    failures = failures or [*taken.read_errors]  # retention names those that persist
     if not taken.backup.without_quorum:  # that is the graver news, and has its own exit code
         failures += taken.foreign_endpoints
     if failures:
@@ -74,17 +74,20 @@ async def preview_backup(job: BackupJob) -> tuple[str, int, dict[str, list[str]]
         await anext(parts)  # fails if the user is not permitted to take a snapshot
     if not await current_members(job.client, view, choose_members(view)):
         job.report_progress("warning: there is no quorum, so a backup may lack acknowledged writes")
+    catalogs = {store: await to_daemon_thread(read_recent, store) for store in job.stores}
+    job.check_encryption(catalogs.values(), view.id)
     expired: dict[str, list[str]] = {}
-    for store in job.stores:
-        expired[store.url] = await to_daemon_thread(_would_remove, store, view, job.retention)
+    for store, catalog in catalogs.items():
+        if catalog.read_error:
+            raise OperationError(catalog.read_error)
+        expired[store.url] = _would_remove(catalog, view, job.retention)
         await to_daemon_thread(warn_of_refusal, store, job.report_progress)
         job.report_progress(f"not checked: locking, writing, reading and deleting in {store.url}")
     return chosen.label, view.revision, expired
 
 
-def _would_remove(store: Store, view: ClusterView, rules: Retention) -> list[str]:
+def _would_remove(catalog: Catalog, view: ClusterView, rules: Retention) -> list[str]:
     """Return the most that retention removes after the next backup; a new lineage removes less."""
-    catalog = read_recent(store)
     lineages = group_lineages(catalog.backups)
     own = [lineage for lineage in lineages if lineage.last.cluster_id == f"{view.id:x}"]
     if not own or corrupt_members(view):

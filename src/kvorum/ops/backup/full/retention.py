@@ -122,8 +122,13 @@ def remove_expired(
     """Remove expired and abandoned partial backups. Return the expired ones.
 
     It covers the lineages of `newest`'s cluster ID; with `owners`, only those among them.
+
+    Raises:
+        StoreError: a request failed. Nothing is removed from a store that was not read whole.
     """
     catalog = catalog or read_recent(store)
+    if catalog.read_error:
+        raise StoreError(f"{catalog.read_error}, so retention has removed nothing")
     own = [
         backup
         for backup in catalog.backups

@@ -14,6 +14,7 @@ from kvorum.ops.backup.catalog.layout import Owner
 from kvorum.ops.backup.catalog.refusal import warn_of_refusal
 from kvorum.ops.backup.catalog.timeline import utc_now
 from kvorum.ops.backup.full.backup import BackupJob, StoredBackup, take_backup
+from kvorum.ops.backup.full.encryption import UnencryptedError
 from kvorum.ops.backup.full.endpoints import NoMajorityError, fetch_own_cluster
 from kvorum.ops.backup.full.maintenance import StoreMaintenance
 from kvorum.ops.backup.service.capture import DivergedError
@@ -70,7 +71,7 @@ class Service:
         """Take backups until `ending` is set, then store the remaining changes and return.
 
         Raises:
-            RefusedError: another service holds a store's lock.
+            RefusedError: another service holds a store's lock, or this one would end encryption.
         """
         try:
             await race(self._work(ending), self._maintain_stores(), *map(self._hold, self._locks))
@@ -151,6 +152,8 @@ class Service:
         while recording.broken is None:
             try:
                 await self._take(recording, is_for_auth=is_for_auth)
+            except UnencryptedError:
+                raise
             except (KvorumError, OSError) as error:
                 self._metrics.failed("full", f"the full backup failed: {error}; retrying")
                 await backoff.wait()
@@ -162,7 +165,8 @@ class Service:
         metrics, auth = self._metrics, await recording.read_auth()
         with recording.pinned():
             taken = await take_backup(
-                self._job,
+                # Its segments are in plain text by now, so refusing a later backup would not help.
+                self._job if self._newest is None else replace(self._job, may_end_encryption=True),
                 new_lineage=self._divergence,
                 watched_lineage=recording.lineage,
                 is_for_auth=is_for_auth,

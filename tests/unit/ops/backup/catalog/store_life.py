@@ -20,6 +20,7 @@ from kvorum.ops.backup.catalog.position import Position
 from kvorum.ops.backup.catalog.recent import read_recent
 from kvorum.ops.backup.full.placement import Placement
 from kvorum.ops.backup.full.retention import Retention, remove_expired
+from kvorum.ops.backup.stores.errors import StoreError
 from kvorum.ops.backup.stores.store import DirectoryStore
 from kvorum.proto.kv_pb2 import KeyValue
 from kvorum.proto.rpc_pb2 import StatusResponse
@@ -39,6 +40,9 @@ class Cluster:
     compacted: int = -1
     raft_offset: int = 3
     stored: dict[bytes, bytes] = field(default_factory=dict)
+    peer_url: str = "http://10.0.0.1:2380"
+    name: int = 0
+    """Tells clusters apart for the test. No backup has it."""
 
     def copy(self, **changes) -> Cluster:
         return replace(self, stored=dict(self.stored), **changes)
@@ -62,6 +66,11 @@ class Cluster:
         self.stored = {row: self.stored[row] for row in sorted(self.live().values())}
         self.compacted = self.revision
 
+    def bump_to(self, revision: int) -> None:
+        self.raft_offset -= revision - self.revision
+        self.revision = revision
+        self.compact()
+
     @property
     def size_bytes(self) -> int:
         return 600 + sum(map(len, self.stored.values()))
@@ -74,11 +83,32 @@ class Cluster:
             yield found
 
 
+class FailingStore(DirectoryStore):
+    """Fails for the names that a writer's `failing` begins, and hides its `unlisted` ones."""
+
+    def __init__(self, writer: StoreWriter) -> None:
+        super().__init__(writer.directory)
+        self._writer = writer
+
+    def _check(self, name: str) -> None:
+        if self._writer.failing and name.startswith(self._writer.failing):
+            raise StoreError(f"cannot read {name}: 503")
+
+    def names(self, directory: str = "") -> list[str]:
+        self._check(directory)
+        return [name for name in super().names(directory) if name not in self._writer.unlisted]
+
+    def open(self, name: str):
+        self._check(name)
+        return super().open(name)
+
+
 class StoreWriter:
     """Stores backups and segments as `kvorum backup` does."""
 
     def __init__(self, directory: Path, keep: int, rng: random.Random) -> None:
-        self.directory, self.store = directory, DirectoryStore(directory)
+        self.directory, self.failing, self.unlisted = directory, "", set()
+        self.store, self.healthy_store = FailingStore(self), DirectoryStore(directory)
         self.now_ms = 1_700_000_000_000
         self._retention, self._rng = Retention(keep), rng
 
@@ -102,6 +132,7 @@ class StoreWriter:
             **{"file": FILE, "sha256": DIGEST, "hash_kv": 0, "member": "m1", "member_count": 1},
             format=layout.FORMAT,
             directory=layout.new_directory_name(catalog.directories, self.now_ms),
+            initial_cluster=f"m1={cluster.peer_url}",
             cluster_id=cluster.id,
             revision=cluster.revision,
             compact_revision=cluster.compacted,

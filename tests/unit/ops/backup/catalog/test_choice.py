@@ -12,18 +12,24 @@ import pytest
 from kvorum.cli.kvorum.backup_listing import catalog_text
 from kvorum.errors import ConfigError
 from kvorum.mvcc.revision import row_key
-from kvorum.ops.backup.catalog.choice import forked_from
+from kvorum.ops.backup.catalog.choice import forked_from, highest_revision
 from kvorum.ops.backup.catalog.layout import (
     FORMAT,
     MANIFEST_BYTES_MAX,
     Backup,
     Catalog,
     Segment,
+    new_directory_name,
     read_catalog,
 )
-from kvorum.ops.backup.catalog.lineage import WITNESSES_MAX, group_lineages, superseded_by
+from kvorum.ops.backup.catalog.lineage import (
+    OTHERS_MAX,
+    WITNESSES_MAX,
+    group_lineages,
+    superseded_by,
+)
 from kvorum.ops.backup.catalog.listing import catalog_document
-from kvorum.ops.backup.catalog.origin import RELATED_MAX, with_origin
+from kvorum.ops.backup.catalog.origin import with_origin
 from kvorum.ops.recovery.point_in_time import RestoreTarget, choose_backups
 from tests.cases import for_each
 from tests.unit.ops.backup.catalog import store_life
@@ -40,6 +46,7 @@ class Cluster:
     raft_offset: int = 3
     rows: dict = field(default_factory=dict)
     clock_ms: int = 0
+    peer_url: str = "http://10.0.0.1:2380"
     writes_in_flight: int = 0
     """How far the lower bound of the Raft offset is off."""
 
@@ -78,6 +85,13 @@ class Story:
     def new_id(self):
         self.cluster.id = self.name
 
+    def at(self, host):
+        self.cluster.peer_url = f"http://{host}:2380"
+
+    def bump(self, revision):
+        self.cluster.raft_offset -= int(revision) - self.cluster.revision
+        self.cluster.revision = int(revision)
+
     def clock(self, seconds):
         self.cluster.clock_ms = 1000 * int(seconds)
 
@@ -98,8 +112,10 @@ class Story:
         cluster, rows = self.cluster, list(self.cluster.rows.items())
         witnesses = rows[:WITNESSES_MAX] + rows[-WITNESSES_MAX:]
         backup = Backup(
-            **{"directory": f"{self.name}-{self.now_ms}", "file": "", "sha256": "", "hash_kv": 0},
+            **{"file": "", "sha256": "", "hash_kv": 0},
             **{"format": FORMAT, "member": "m1", "member_count": 1, "compact_revision": -1},
+            directory=new_directory_name((one.directory for one in self.backups), self.now_ms),
+            initial_cluster=f"m1={cluster.peer_url}",
             cluster_id=cluster.id,
             lineage=self.name,
             revision=cluster.revision,
@@ -109,8 +125,10 @@ class Story:
             witnesses={row_key(revision).hex(): row for revision, row in witnesses},
             without_quorum=bool(without_quorum),
         )
-        own = group_lineages(one for one in self.backups if one.cluster_id == cluster.id)
-        recorded = superseded_by(backup, own)
+        known = [one for one in self.backups if one.cluster_id == cluster.id]
+        recorded = superseded_by(
+            backup, group_lineages(self.backups if self.release == CURRENT else known)
+        )
         if self.release == "0.6.0":
             recorded = {name: at for name, at in recorded.items() if at > backup.revision}
         backup = replace(backup, supersedes=recorded)
@@ -118,7 +136,7 @@ class Story:
             backup = replace(backup, format=1, witnesses={}, supersedes={})
         if self.release == CURRENT:
             backup = replace(backup, raft_offset_spread=cluster.writes_in_flight)
-            backup = with_origin(backup, self.backups)
+            backup = with_origin(backup, self.backups, ())
         self.backups.append(backup)
         self.times.setdefault(self.name, self.now_ms)
 
@@ -168,24 +186,36 @@ CASES = {
     "a first restore": (RESTORED, "B"),
     "a second restore from the old lineage": (f"{RESTORED}, C restore A 9, C new_id, C full", "C"),
     "a second restore with the same ID": (f"{FORKED}, C restore A 210, C full", "C"),
-    "a quorum recovery": (f"{LIVE}, A segment 900, B survive A 1000, B shrink 9, B full", "B"),
+    "a quorum recovery": (f"{LIVE}, B survive A 150, B bump 9000, B full", "B"),
+    "a restore to other peer URLs": (f"{LIVE}, B restore A 205, B new_id, B at b, B full", "AB"),
+    "a restore to the default peer URL": (
+        f"A at localhost, {LIVE}, B restore A 205, B new_id, B at localhost, B full",
+        "AB",
+    ),
+    "--force-new-cluster on a member that was behind": (
+        f"{LIVE}, A segment 900, B survive A 1000, B shrink 9, B full",
+        "AB",
+    ),
     "a migration": (f"{LIVE}, B alias A, B put 1, B full, B segment 1", "B"),
     "a successor with the same ID": (f"{LIVE}, B restore A 150, B full, B segment 90", "B"),
     "a successor with a slow clock": (f"{LIVE}, B restore A 150, B clock -99, B full", "B"),
     "a successor that has shrunk": (f"{LIVE}, B restore A 205, B shrink 1, B full", "B"),
-    "a successor of segments": ("A full, A segment 900, B restore A 50, B full", "B"),
+    "a restore of keys that only segments have": (
+        "A full, A segment 900, B restore A 50, B full",
+        "AB",
+    ),
     "a successor after an empty start": (f"{WIPED}, B restore A 210, B full", "B"),
     "a successor of the small cluster": (f"{WIPED}, B restore E 2, B full", "B"),
-    "the directory is put back": (f"{WIPED}, E segment 1, B alias A, B full", "B"),
-    "the cluster outlives an empty backup": (f"{LIVE}, E full, A segment 1", "A"),
-    "a new cluster of over half the size": (TWO, "B"),
+    "the directory is put back": (f"{WIPED}, E segment 1, B alias A, B full", "BE"),
+    "the cluster outlives an empty backup": (f"{LIVE}, E full, A segment 1", "AE"),
+    "a new cluster of a similar size": (TWO, "AB"),
     "a restore that shares no witness": (
         f"{LIVE}, B restore A 150, B shrink 0, B put 9, B full",
         "AB",
     ),
     "a restore that shares no witness, of the same size": (
         "A put 40, A full, A segment 900, B restore A 900, B drop 850, B full",
-        "B",
+        "AB",
     ),
     "a restore that shares no witness with the last one": (
         f"{RESTORED}, B shrink 9, B full, C restore B 205, C drop 9, C put 9, C full",
@@ -209,7 +239,7 @@ CASES = {
     "a stale member": (f"{LIVE}, X survive A 5, X full cut-off, A segment 1", "A"),
     "a stale member after a restore": (
         f"{LIVE}, B restore A 150, B full, A put 5, A full cut-off",
-        "B",
+        "AB",
     ),
     "the last member": (f"{CHURNED}, X full cut-off", "X"),
     "an unverified backup": (f"{CHURNED}, X full, A segment 1", "A"),
@@ -219,11 +249,11 @@ CASES = {
         "A",
     ),
     "an unverified backup of an idle cluster": (f"{CHURNED}, A segment 1, A shrink 1, X full", "X"),
-    "a stale member of another cluster": (f"{LIVE}, X new_id, X full cut-off", "A"),
+    "a stale member of another cluster": (f"{LIVE}, X new_id, X full cut-off", "AX"),
     "a large stale member": (
         f"{CHURNED}, A full, X put 900, X full cut-off, X shrink 0, A put 1, A full,"
         " Y put 150, Y full cut-off",
-        "A",
+        "AY",
     ),
     "a member that is far ahead": ("A full, X put 200, X full cut-off, A segment 300", "A"),
     "a stale member before the first quorum": ("X full cut-off, A put 200, A full", "A"),
@@ -234,11 +264,11 @@ CASES = {
     ),
     "another stale member between two lineages": (
         f"{LIVE}, X put 150, X full cut-off, B alias A, B full",
-        "B",
+        "BX",
     ),
     "a stale member is no turn of its cluster": (
         f"{LIVE}, X put 150, X full cut-off, B alias A, B full, C alias X, C full",
-        "C",
+        "BC",
     ),
     "unverified backups around one of the same revision": (
         f"{CHURNED}, X full, A full, X full",
@@ -265,7 +295,7 @@ CASES = {
     "a drill": (f"{LIVE}, B restore A 210, B full, B segment 1, A segment 5", "AB"),
     "the original after a restored copy": (f"{FORKED}, C alias A, C full", "BC"),
     "one of two starts a lineage": (f"{TWO}, A full, B full, C alias A, C full", "BC"),
-    "one of two loses its quorum": (f"{TWO}, A full, X alias A, X put 1, X full cut-off", "ABX"),
+    "one of two loses its quorum": (f"{TWO}, A full, X alias A, X put 1, X full cut-off", "BX"),
     "a single backup of other data, before the first": (
         "B put 9, B full, A put 200, A full, B segment 300",
         "AB",
@@ -273,7 +303,7 @@ CASES = {
     "a new lineage of one of two": (f"{TWO}, A full, C alias A, C full", "BC"),
     "a new lineage of one of two that fork": (
         f"{LIVE}, B survive A 5, B full, A full, C alias A, C full",
-        "BC",
+        "ABC",
     ),
     "a new lineage with a rival of its own": (
         "A put 5, A full, B alias A, B full, C put 150, C full, B full",
@@ -285,28 +315,28 @@ CASES = {
     ),
     "the original after a copy without writes": (
         f"{LIVE}, B restore A 150, B full, C alias A, C full",
-        "C",
+        "ABC",
     ),
     "the best member after one that was behind": (
         f"{LIVE}, B survive A 150, B full, C alias A, C full",
-        "C",
+        "ABC",
     ),
     "the best member after two recoveries": (
         f"{LIVE}, B survive A 150, B full, D alias B, D full, C alias A, C full",
-        "C",
+        "ACD",
     ),
     "a turn that the cluster may continue": (
         f"{LIVE}, B put 150, B shrink 0, B put 120, B shrink 110, B full, A put 900,"
         " C alias A, C full",
-        "C",
+        "ABC",
     ),
     "a drill with a new ID between two lineages": (
         f"{LIVE}, B restore A 205, B new_id, B put 3, B full, C alias A, C full",
-        "C",
+        "BC",
     ),
     "a drill with a new ID, long ago": (
         f"{LIVE}, B restore A 205, B new_id, B put 3, B full, A full, C alias A, C full",
-        "C",
+        "BC",
     ),
     "a queue whose witnesses return": (
         "A put 200, A full, B alias A, B put 100, B full, C alias A, C drop 168,"
@@ -315,11 +345,11 @@ CASES = {
     ),
     "the old directory after a recovery": (
         f"{LIVE}, B survive A 210, B put 9, B full, C alias A, C full",
-        "C",
+        "BC",
     ),
     "the original after a copy that it does not contradict": (
         f"{LIVE}, B restore A 210, B put 9, B full, C alias A, C full",
-        "C",
+        "BC",
     ),
     "a small original after a restored copy": (
         f"{LIVE}, B restore A 210, B put 99, B full, A shrink 0, A put 9, C alias A, C full",
@@ -366,7 +396,7 @@ CASES = {
     ),
     "an empty start after an unverified backup": (
         f"{CHURNED}, X full, A segment 1, A full, E full",
-        "AEX",
+        "AE",
     ),
     "an empty start that joins an old lineage": (
         "E full, A put 200, A new_id, A full, E full, E prune",
@@ -379,7 +409,7 @@ CASES = {
     ),
     "an empty start, and a member that was cut off": (
         f"{WIPED}, X alias A, X put 5, X full cut-off",
-        "AEX",
+        "EX",
     ),
     "an empty start in a store that began empty": (
         "B full, A put 200, A full, C alias A, C full, E full",
@@ -412,7 +442,7 @@ NEW_CASES = {
         f"{LIVE}, B restore A 210, B put 9, B clock -99, B full",
         "B",
     ),
-    "an unverified backup of the last revision": (f"{CHURNED}, X full, A segment 0", "A"),
+    "an unverified backup of the last revision": (f"{CHURNED}, X full, A segment 0", "X"),
     "a segment that lags behind a backup": (f"{CHURNED}, X full, A late 5", "X"),
     "a lower segment, long after a backup": (f"{CHURNED}, X full, A clock 99, A late 5", "AX"),
     "a lower segment, long before the next backup": (
@@ -441,6 +471,15 @@ ORIGIN_CASES = {
         "AE",
     ),
     "a busy empty start after segments": ("A full, A segment 200, E put 1, E busy, E full", "AE"),
+    "a successor that moves, and retention": (f"{RESTORED}, B at b, B full, B prune", "B"),
+    "a drill at the same peer URL, and retention": (
+        f"{RESTORED}, A segment 1, B full, B prune",
+        "AB",
+    ),
+    "a drill with a fast clock": (
+        f"{LIVE}, B restore A 205, B new_id, B clock 99, B full, A segment 1",
+        "AB",
+    ),
     "a busy cleanup": (f"{CHURNED}, X busy, X full", "X"),
     "a successor that shrinks, and retention": (
         f"{RESTORED}, B shrink 0, B segment 9, B full, B prune",
@@ -453,7 +492,7 @@ ORIGIN_CASES = {
     "a cleanup after an empty start, and retention": (
         f"{WIPED}, E segment 900, E shrink 0, E put 1, E full, E prune, E shrink 0,"
         " E put 1, X alias E, X full",
-        "AX",
+        "AEX",
     ),
     "a backup by an earlier release, and retention": (
         f"{RESTORED}, B shrink 0, B segment 9, B write_as 0.7.0, B full,"
@@ -467,7 +506,7 @@ ORIGIN_CASES = {
     ),
     "a cleanup after an empty start": (
         f"{WIPED}, E segment 900, E shrink 0, E put 1, X alias E, X full",
-        "AX",
+        "AEX",
     ),
     "a segment that lags behind the second backup": (
         f"{CHURNED}, X full, X clock 99, X put 20, X full, A late 5",
@@ -485,7 +524,7 @@ ORIGIN_CASES = {
     ),
     "an unverified backup that a stale member continues, and retention": (
         f"{CHURNED}, X full, A segment 1, A full, A prune, X put 300, X full cut-off",
-        "A",
+        "X",
     ),
 }
 ALL_CASES = CASES | NEW_CASES | ORIGIN_CASES
@@ -538,23 +577,59 @@ def test_restore_to_the_time_of_a_backup_follows_the_same_rules(case, backup, ex
     assert outcome(story.catalog, RestoreTarget(time_ms=story.times[backup])) == expected
 
 
+@for_each(
+    ("steps", "relation", "expected"),
+    [
+        (RESTORED, "restored", "B"),
+        (RESTORED, "discarded", "B"),
+        (f"{LIVE}, B restore A 205, B new_id, B at drill, B full", "restored", "AB"),
+        (f"{LIVE}, B alias A, B full", "recovered", "B"),
+        (f"{LIVE}, B survive A 150, B full", "recovered", "AB"),
+        (f"{LIVE}, B alias A, B full", "started_empty", "AB"),
+        (f"{LIVE}, B put 300 other, B full", "continues", "AB"),
+    ],
+)
+def test_origin_of_release_0_8_counts_only_as_evidence(steps, relation, expected):
+    first, second = Story(steps, "0.7.0").backups
+    catalog = Catalog([first, replace(second, origin={"A": relation})])
+    assert outcome(catalog, RestoreTarget()) == expected
+
+
 @pytest.mark.slow
-def test_origin_of_a_queue_is_bounded_and_outlasts_many_lineages():
+def test_many_lineages_of_an_earlier_release_leave_two_choices_and_small_manifests():
     def queue(name):
         cleanups = (
-            f"{name}{n} alias {name}, {name} shrink 0, {name} put 9, {name}{n} full"
-            for n in range(RELATED_MAX + 5)
+            f"{name}{n} alias {name}, {name} shrink 0, {name} put 1, {name}{n} full"
+            for n in range(OTHERS_MAX // 2 + 5)
         )
         return ", ".join(cleanups)
 
     story = Story(
-        f"A put 1, {queue('A')}, A put 200, Z alias A, Z full, E put 1, E full,"
-        f" E put 900, {queue('E')}"
+        f"A write_as 0.6.0, A put 1, {queue('A')}, A put 200, Z alias A, Z full, E new_id, E full,"
+        f" {queue('E')}, Y alias E, Y write_as current, Y full"
     )
-    assert len(story.backups[-1].origin) == 2 * RELATED_MAX
-    assert len(story.backups[-1].manifest()) < MANIFEST_BYTES_MAX / 8
-    assert outcome(story.catalog, RestoreTarget()) == f"E{RELATED_MAX + 4}Z"
+    assert len(story.backups[-1].supersedes) == OTHERS_MAX
+    assert len(story.backups[-1].manifest()) < MANIFEST_BYTES_MAX / 2
+    assert outcome(story.catalog, RestoreTarget()) == "YZ"
     assert outcome(story.catalog, RestoreTarget(time_ms=story.times["Z"])) == "Z"
+
+
+@for_each(
+    ("steps", "expected"),
+    [
+        ("A full", 210),
+        ("B restore A 5, B new_id, B at b, B bump 9000, B full, B segment 1", 9001),
+        ("B new_id, B bump 9000, B full", 9000),
+        ("B new_id, B at b, B bump 9000, B put 9, B full", 210),
+        (
+            "B restore A 5, B new_id, B at b, B full, B shrink 0, B put 9, B full, B prune,"
+            " C restore B 14, C new_id, C at c, C bump 9000, C full",
+            9000,
+        ),
+    ],
+)
+def test_highest_revision_covers_successors_but_no_other_cluster(steps, expected):
+    assert highest_revision("A", Story(f"{LIVE}, {steps}").backups) == expected
 
 
 def test_only_a_contradicting_chain_of_the_same_lineage_is_a_fork(tmp_path):

@@ -3,66 +3,65 @@
 from __future__ import annotations
 
 import random
+import re
+import shutil
 from collections import Counter
-from dataclasses import dataclass
+from contextlib import suppress
+from itertools import count
 
 import pytest
 
-from kvorum.ops.backup.catalog.choice import REPLACED, choose_lineage
+from kvorum.errors import ConfigError
+from kvorum.ops.backup.catalog.choice import highest_revision
 from kvorum.ops.backup.catalog.layout import Backup, read_catalog
-from kvorum.ops.backup.catalog.lineage import group_lineages
+from kvorum.ops.backup.catalog.lineage import group_lineages, stored_row, witness_of
+from kvorum.ops.backup.stores.errors import StoreError
+from kvorum.ops.errors import OperationError
+from kvorum.ops.recovery.point_in_time import RestoreTarget, find_backups
 from tests.seeds import seeds
 from tests.unit.ops.backup.catalog.store_life import UNCERTAINTY_MAX, Cluster, StoreWriter
 
 EVENTS_COUNT = 25
-ORDINARY = {"write": 5, "cleanup": 3, "once": 4, "full": 3, "outage": 2, "stale_member": 1}
+ORDINARY = {"write": 5, "cleanup": 3, "once": 4, "full": 3, "outage": 2, "read_error": 1}
+ORDINARY |= {"backup_without_quorum": 1.5}
 """What happens to one cluster that never goes back, and how often."""
-DISASTERS = {"restore": 1, "recovery": 0.3, "drill": 0.7, "empty_start": 1}
+DISASTERS = {"restore": 1, "recovery": 0.4, "forced_start": 0.3, "empty_start": 0.7}
+MISTAKES = {"drill": 0.7, "stray_member": 0.5}
 
-
-@dataclass
-class Stored:
-    """The last state of a cluster that reached the store."""
-
-    cluster_id: str
-    revision: int
-    raft_offset: int
-    lineages: set[str]
-
-    def is_overtaken_by(self, backup):
-        """Return whether another cluster may pass for this one, as docs/backups.md admits."""
-        return (
-            backup.cluster_id == self.cluster_id
-            and backup.revision >= self.revision
-            and backup.raft_offset_max >= self.raft_offset - UNCERTAINTY_MAX
-        )
+TAKEN, REFUSED = "taken", "refused"
+# The cases that no store can show. docs/backups.md names them.
+AT_LIVE_ADDRESS = "a drill, or one member alone, was restored at a peer URL of the live cluster"
+OVERTAKEN = "a cluster with the same ID has overtaken another, and compacted all evidence"
 
 
 class Life:
     def __init__(self, directory, seed):
         self.rng = rng = random.Random(seed)
         self.writer = StoreWriter(directory, rng.choice((0, 1, 1, 2)), rng)
-        self.weights = ORDINARY | (DISASTERS if seed % 3 else {})
-        self.events, self.states = [], {}
+        self.weights = ORDINARY | (DISASTERS | MISTAKES | {"advice": 1.5} if seed % 3 else {})
+        self.events, self.snapshots, self.names = [], {}, count(1)
         self.cluster, self.earlier_state = Cluster(), Cluster()
         self.chain: Backup | None = None
         """The full backup that the service appends to; None while the service is down."""
         self.captured, self.spooled = 0, []
-        self.seen, self.drills, self.first_offset = set(), [], 0
-        self.true: Stored | None = None
-        self.lost: Stored | None = None
-        """What the cluster had stored before it came back empty."""
-        self.has_gone_back = self.is_drill_last = self.is_proven_successor = False
-        self.is_cloned = False
-        self.set_up()
+        self.tips = {}
+        """The name of the cluster and the revision that a restore of each lineage gives."""
+        self.lost = set()
+        """The clusters that came back empty. Only the operator can give up their data."""
+        self.impostors, self.is_overtaken = set(), False
+        self.may_refuse = False
+        self.set_up(self.cluster)
         self.put(rng.choice((0, 5, 80)))
+        if rng.random() < 0.3:  # two machines list the empty store at once
+            self.writer.unlisted.add(self.back_up().directory)
+            self.put(rng.choice((0, 2)))
         rng.choice((self.once, self.full))()
+        self.writer.unlisted.clear()
 
     def step(self):
         (event,) = self.rng.choices(list(self.weights), list(self.weights.values()))
         self.events.append(event)
         self.writer.now_ms += 60_000
-        self.has_gone_back |= event in DISASTERS
         if event == "once" and self.rng.random() < 0.5:
             self.put(3)  # the service stores its last revisions after this backup
             self.once()
@@ -75,9 +74,9 @@ class Life:
 
     # The application.
 
-    def set_up(self):
+    def set_up(self, cluster):
         if self.rng.random() < 0.5:
-            self.cluster.put(b"schema", b"the same in every new cluster")
+            cluster.put(b"schema", b"the same in every new cluster")
 
     def put(self, count, cluster=None, *, is_captured=True):
         for _ in range(count):
@@ -92,6 +91,7 @@ class Life:
         self.put(self.rng.choice((1, 10, 80)))
 
     def cleanup(self):
+        self.capture()
         self.cluster.delete(list(self.cluster.live())[self.rng.choice((0, 0, 1)) :])
         self.capture()
         self.put(self.rng.choice((0, 2, 10)))
@@ -108,26 +108,23 @@ class Life:
     def flush(self):
         while self.spooled:
             self.writer.append(self.chain, segment := self.spooled.pop(0))
-            self.note_stored(self.chain.lineage, segment.last)
+            self.note_stored(self.chain.lineage, self.cluster, segment.last)
 
-    def note_stored(self, lineage, revision):
-        if self.true is None or revision > self.true.revision:
-            self.true = Stored(self.cluster.id, revision, self.first_offset, set())
-        if revision == self.true.revision:
-            self.true.lineages.add(lineage)
-        self.is_drill_last = False
+    def note_stored(self, lineage, cluster, revision):
+        if revision >= self.tips.get(lineage, (0, 0))[1]:
+            self.tips[lineage] = cluster.name, revision
 
-    def back_up(self, **known):
-        backup = self.writer.back_up(self.cluster, **known)
-        self.states[backup.directory] = self.cluster.copy()
-        if backup.lineage not in self.seen:
-            self.first_offset = self.cluster.raft_offset
-        if self.true is None and self.lost and self.lost.is_overtaken_by(backup):
-            self.lost = None
-        if backup.lineage not in self.seen and any(d.is_overtaken_by(backup) for d in self.drills):
-            self.lost = None
-        self.seen.add(backup.lineage)
-        self.note_stored(backup.lineage, backup.revision)
+    def lineages(self):
+        return group_lineages(read_catalog(self.writer.healthy_store).backups)
+
+    def back_up(self, cluster=None, **known):
+        cluster = cluster or self.cluster
+        others = [one for one in self.lineages() if self.tips[one.id][0] != cluster.name]
+        backup = self.writer.back_up(cluster, **known)
+        is_new = backup.lineage not in self.tips or self.tips[backup.lineage][0] != cluster.name
+        self.is_overtaken |= is_new and any(has_overtaken(cluster, one) for one in others)
+        self.snapshots[backup.directory] = cluster.copy()
+        self.note_stored(backup.lineage, cluster, backup.revision)
         return backup
 
     def once(self):
@@ -146,95 +143,147 @@ class Life:
     def outage(self):
         self.chain = None
 
-    def stale_member(self):
-        self.writer.back_up(
-            self.rng.choice((self.earlier_state, self.cluster)), without_quorum=True
-        )
+    def backup_without_quorum(self):
+        self.back_up(self.rng.choice((self.earlier_state, self.cluster)), without_quorum=True)
 
-    # The disasters.
+    def read_error(self):
+        """The store fails for one directory: a backup is stored, and nothing else happens."""
+        before = {one.name for one in self.writer.directory.iterdir()}
+        self.writer.failing = self.rng.choice(sorted(before)) + self.rng.choice(("", "/manifest"))
+        for target in (RestoreTarget(), RestoreTarget(lineage=self.rng.choice([*self.tips]))):
+            with pytest.raises(OperationError, match="none is chosen"):
+                find_backups(self.writer.store, target)
+        with suppress(StoreError):
+            self.once()
+        self.writer.failing = ""
+        assert before < {one.name for one in self.writer.directory.iterdir()}
+
+    # The disasters and the mistakes.
 
     def replace_cluster(self, cluster, writes_count):
         was_watched, self.chain = self.chain, None
-        self.cluster, self.earlier_state, self.true = cluster, cluster.copy(), None
+        self.cluster, self.earlier_state = cluster, cluster.copy()
         self.put(writes_count)
         if was_watched:
             self.full("the revision went back")
         else:
             self.once()
+        self.may_refuse = True
 
-    def restored_copy(self):
+    def new_cluster(self, state, **changes):
+        return state.copy(name=next(self.names), **changes)
+
+    def new_id(self):
+        return f"{self.rng.getrandbits(32):x}"
+
+    def restored_copy(self, peer_url):
         backups = read_catalog(self.writer.store).backups
-        state = self.rng.choice(
-            [self.states[b.directory] for b in backups if b.directory in self.states]
-        )
-        copy = state.copy(id=self.rng.choice((self.cluster.id, f"{self.rng.getrandbits(32):x}")))
-        if self.rng.random() < 0.3:  # --bump-revision and --mark-compacted
-            copy.revision += 1000
-            copy.compact()
+        source = self.rng.choice(backups)
+        state = self.snapshots[source.directory]
+        cluster_id = state.id if self.rng.random() < 0.1 else self.new_id()
+        copy = self.new_cluster(state, id=cluster_id, peer_url=peer_url)
+        if self.rng.random() < 0.8:  # otherwise --bump-revision=0
+            copy.bump_to(max(self.writer.now_ms, highest_revision(source.lineage, backups) + 1))
         copy.raft_offset = 4 - copy.revision
         return copy
 
     def restore(self):
-        copy, self.lost = self.restored_copy(), None
-        # A few revisions do not tell a restore from a bootstrap.
-        self.is_proven_successor = bool(copy.live()) and copy.revision > 20
+        is_moved = self.rng.random() < 0.2
+        copy = self.restored_copy(self.new_url() if is_moved else self.cluster.peer_url)
+        self.lost.clear()
         self.replace_cluster(copy, self.rng.choice((0, 1)))
-        self.is_proven_successor &= len(copy.live()) > 2
+
+    def new_url(self):
+        return f"http://{self.new_id()}:2380"
 
     def recovery(self):
-        self.lost, self.is_proven_successor = None, False
-        self.replace_cluster(self.earlier_state, self.rng.choice((0, 5)))
+        """`kvorum recover-quorum`."""
+        survivor = self.new_cluster(self.earlier_state)
+        survivor.bump_to(self.writer.now_ms)
+        self.lost.clear()
+        self.replace_cluster(survivor, self.rng.choice((0, 5)))
 
-    def drill(self):
-        copy = self.restored_copy()
-        self.put(self.rng.choice((1, 5)), copy, is_captured=False)
-        backup = self.writer.back_up(copy)
-        self.is_cloned |= backup.lineage in self.true.lineages
-        self.drills.append(Stored(copy.id, copy.revision, copy.raft_offset, {backup.lineage}))
-        if self.lost and self.lost.is_overtaken_by(backup):
-            self.lost = None
-        self.is_drill_last, self.is_proven_successor = True, False
+    def forced_start(self):
+        """`--force-new-cluster` on a member that was behind."""
+        self.lost.clear()
+        self.replace_cluster(self.new_cluster(self.earlier_state), self.rng.choice((0, 5)))
+
+    def empty_cluster(self):
+        cluster_id = self.rng.choice(("same", self.cluster.id, self.new_id()))
+        cluster = self.new_cluster(Cluster(cluster_id), peer_url=self.cluster.peer_url)
+        self.set_up(cluster)
+        self.put(self.rng.choice((0, 1, 10, 100)), cluster, is_captured=False)
+        return cluster
 
     def empty_start(self):
-        self.lost, self.is_proven_successor = self.true, False
-        cluster = self.cluster = Cluster(self.rng.choice(("same", self.cluster.id)))
-        self.set_up()
-        self.replace_cluster(cluster, self.rng.choice((0, 1, 10)))
+        self.lost.add(self.cluster.name)
+        self.replace_cluster(self.empty_cluster(), 0)
+
+    def stray_member(self):
+        self.back_up(self.empty_cluster())
+        self.may_refuse = True
+
+    def drill(self):
+        is_at_live_address = self.rng.random() < 0.15
+        copy = self.restored_copy(self.cluster.peer_url if is_at_live_address else self.new_url())
+        self.put(self.rng.choice((1, 5)), copy, is_captured=False)
+        self.back_up(copy)
+        self.impostors |= {copy.name} if is_at_live_address else set()
+        self.may_refuse = True
+
+    def advice(self):
+        """The operator keeps the running cluster's lineage, as the warning of a backup says."""
+        self.chain, last = None, self.last_stored(self.cluster.name)
+        kept = next(one for one in self.lineages() if self.tips[one.id] == last)
+        for backup in read_catalog(self.writer.store).backups:
+            if backup.lineage != kept.id:
+                shutil.rmtree(self.writer.directory / backup.directory)
+        self.tips = {kept.id: last}
+        self.lost, self.may_refuse = set(), False
 
     # What docs/backups.md promises.
 
-    def check(self):
-        if self.is_cloned:
-            return "a copy with the same ID has written to the original's lineage"
-        backups = read_catalog(self.writer.store).backups
-        choice = choose_lineage(backups)
-        if choice.refusal:
-            assert self.has_gone_back
-            assert not (self.is_proven_successor and choice.refusal == REPLACED)
-            for stored in filter(None, (self.true, self.lost)):
-                assert stored.lineages & {one.id for one in choice.options}
-            return choice.refusal
-        if self.is_drill_last:
-            return "a live cluster that stores nothing looks stopped"
-        assert choice.lineage.id in self.true.lineages or self.has_state(choice.lineage)
-        if self.lost:
-            old = [one for one in group_lineages(backups) if one.id in self.lost.lineages]
-            assert 2 * choice.lineage.last.size_bytes >= min(one.last.size_bytes for one in old)
-            return "an empty start of over half the size"
-        return "taken"
+    def last_stored(self, name):
+        return max((tip for tip in self.tips.values() if tip[0] == name), default=None)
 
-    def has_state(self, lineage):
-        """Return whether a backup without a quorum has even later writes."""
-        return lineage.last.without_quorum and lineage.newest >= self.true.revision
+    def check(self):
+        right = {self.last_stored(name) for name in (self.cluster.name, *self.lost)}
+        try:
+            _, (chosen, *_) = find_backups(self.writer.store, RestoreTarget())
+        except ConfigError as error:
+            assert self.may_refuse, self.events
+            if right <= {self.tips[name] for name in re.findall(r"--lineage=(\w+)", str(error))}:
+                return REFUSED
+        else:
+            name = self.tips[chosen.lineage][0]
+            if right == {(name, chosen.newest)}:
+                return TAKEN
+            if name in self.impostors:
+                return AT_LIVE_ADDRESS
+        assert self.is_overtaken, self.events
+        return OVERTAKEN
+
+
+def has_overtaken(cluster, lineage):
+    last = lineage.last
+    rows = ((stored_row(cluster, row), *witness) for row, witness in lineage.witnesses.items())
+    return (
+        cluster.id == last.cluster_id
+        and cluster.revision >= lineage.newest
+        and cluster.raft_offset + UNCERTAINTY_MAX >= last.raft_offset
+        and all(row is None or witness_of(row, file) == checksum for row, checksum, file in rows)
+    )
 
 
 @pytest.mark.slow
-def test_restore_takes_the_true_lineage_or_lists_it(tmp_path):
+def test_restore_has_the_last_stored_state_or_lists_it(tmp_path):
     outcomes = Counter()
     for seed in seeds(30):
         (directory := tmp_path / str(seed)).mkdir()
         life = Life(directory, seed)
         for _ in range(EVENTS_COUNT):
             life.step()
-            outcomes[life.check()] += 1
-    assert {"taken", REPLACED} <= outcomes.keys()
+            outcomes[outcome := life.check()] += 1
+            if outcome == OVERTAKEN:
+                break
+    assert min(outcomes[TAKEN], outcomes[REFUSED]) > outcomes[OVERTAKEN] + outcomes[AT_LIVE_ADDRESS]

@@ -1,0 +1,65 @@
+"""Whether two lineages can be one history, by their manifests and the names of their segments.
+
+One history has several lineages if its first backups coincided, a member was behind, a store could
+not be read, or a release up to 0.8.0 found no witness left.
+"""
+
+from __future__ import annotations
+
+from kvorum.ops.backup.catalog.layout import FORMAT, Backup, sequence_number
+from kvorum.ops.backup.catalog.lineage import Lineage
+
+
+def may_be_one_history(one: Lineage, other: Lineage) -> bool:
+    """Return whether they have one cluster ID, no witness that differs, and one course in time."""
+    if one.last.cluster_id != other.last.cluster_id:
+        return False
+    behind, ahead = sorted((one, other), key=lambda lineage: lineage.newest_known)
+    ours, theirs = one.checksums, other.checksums
+    return not (
+        any(ours[row] != theirs[row] for row in ours.keys() & theirs.keys())
+        or _went_back(one, other)
+        or _went_back(other, one)
+        or (behind.newest_known < ahead.newest_known and _was_recorded_beside(behind, ahead))
+    )
+
+
+def share_witness(one: Lineage, other: Lineage) -> bool:
+    """Related histories agree until they fork, so a match after a difference is chance."""
+    ours, theirs = one.checksums, other.checksums
+    oldest = min(ours.keys() & theirs.keys(), default=None)
+    return oldest is not None and ours[oldest] == theirs[oldest]
+
+
+def _went_back(one: Lineage, other: Lineage) -> bool:
+    """Return whether a backup with a quorum is behind what `other` had stored before it."""
+    for backup in (*one.with_quorum[:1], *one.with_quorum[-1:]):
+        before = [earlier for earlier in other.backups if _precedes(earlier, backup)]
+        revisions = [earlier.revision for earlier in before]
+        if other.id in backup.supersedes:
+            revisions.append(backup.supersedes[other.id])
+        else:
+            segments = (segment for earlier in before for segment in earlier.segments)
+            revisions += [segment.last for segment in segments if segment.end_ms < backup.time_ms]
+        offsets = [earlier.raft_offset for earlier in before if earlier.format == FORMAT]
+        if backup.revision < max(revisions, default=0):
+            return True
+        if offsets and backup.raft_offset_max < max(offsets):
+            return True
+    return False
+
+
+def _precedes(earlier: Backup, later: Backup) -> bool:
+    """Numbers alone repeat if a store was down, and clocks alone may differ."""
+    has_seen = earlier.lineage in later.supersedes or later.format < FORMAT
+    is_numbered_lower = sequence_number(earlier.directory) < sequence_number(later.directory)
+    return is_numbered_lower and (has_seen or earlier.time_ms < later.time_ms)
+
+
+def _was_recorded_beside(behind: Lineage, ahead: Lineage) -> bool:
+    """Return whether its last segment came when `ahead` was further, or had its own service."""
+    last = max(behind.last_segments, key=lambda segment: segment.last, default=None)
+    return last is not None and any(
+        backup.time_ms < last.end_ms and (backup.revision > last.last or backup.segments)
+        for backup in ahead.backups
+    )

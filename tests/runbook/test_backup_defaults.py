@@ -1,0 +1,87 @@
+"""A backup without flags does not end encryption, fill the store, or ignore a store's error."""
+
+from __future__ import annotations
+
+import pytest
+from pyrage import x25519
+
+from tests.robustness.calls import Calls
+from tests.runbook.backups import DEADLINE_S, backup_service, backups_of
+from tests.runbook.ops_cli import DONE, FAILED, REFUSED, WRONG_USE, answer_of, kvorum
+from tests.servers import start_server
+
+
+@pytest.fixture(scope="module")
+def member():
+    with start_server() as server:
+        yield server
+
+
+@pytest.fixture
+def store(tmp_path):
+    (tmp_path / "store").mkdir()
+    return tmp_path / "store"
+
+
+def back_up(member, store, *flags):
+    return kvorum("backup", "--once", f"--store={store}", f"--endpoints={member.target}", *flags)
+
+
+def make_unreadable(directory):
+    """Let the manifest be listed, but fail to open, also for root. Return what undoes that."""
+    manifest, moved = directory / "manifest.json", directory.parent.parent / "manifest.json"
+    manifest.rename(moved)
+    manifest.symlink_to(manifest.name)
+    return lambda: moved.rename(manifest)
+
+
+def test_backup_after_an_encrypted_one_needs_a_recipient_or_the_opt_out(member, store, tmp_path):
+    recipient = f"--age-recipient={x25519.Identity.generate().to_public()}"
+    assert back_up(member, store, recipient).returncode == DONE
+    (encrypted,) = store.glob("0*")
+    (plain := tmp_path / "plain").mkdir()
+    assert back_up(member, store, "--dry-run").returncode == REFUSED
+    assert back_up(member, plain, f"--secondary-store={store}").returncode == REFUSED
+    with start_server() as other:  # as after a restore
+        assert back_up(other, store).returncode == REFUSED
+    with backup_service(str(store), f"--endpoints={member.target}", log=tmp_path / "log") as one:
+        assert one.wait(DEADLINE_S) == REFUSED
+    assert "--allow-unencrypted" in (tmp_path / "log").read_text()
+    repair = make_unreadable(encrypted)
+    assert back_up(member, store).returncode == REFUSED
+    repair()
+    assert back_up(member, store, recipient, "--allow-unencrypted").returncode == WRONG_USE
+    assert [*store.glob("0*"), *plain.glob("0*")] == [encrypted]
+
+    assert back_up(member, store, "--allow-unencrypted").returncode == DONE
+    assert back_up(member, store).returncode == DONE
+
+
+def test_keep_bounds_the_store_of_a_cluster_that_rewrites_all_keys(member, store):
+    with Calls(member.target) as calls:
+        for _ in range(3):
+            calls.compact(calls.put(b"key").header.revision, physical=True)
+            done = back_up(member, store, "--keep=1")
+            assert (done.returncode, "warning" in done.stderr) == (DONE, False)
+    assert len(backups_of(str(store))) == 1
+
+
+def test_read_error_stores_the_backup_but_fails_and_deletes_nothing(member, store, tmp_path):
+    for _ in range(2):
+        assert back_up(member, store).returncode == DONE
+    first, second = sorted(store.glob("0*"))
+    repair = make_unreadable(first)
+    done = back_up(member, store, "--keep=1")
+    assert (done.returncode, f"{first.name}/manifest.json" in done.stderr) == (FAILED, True)
+    assert len([*store.glob("0*/full.db.zst")]) == 3
+
+    listed = answer_of("backup", "--list", f"--store={store}", code=FAILED)
+    assert listed["restore"]["lineage"] is None
+    restore = "restore", f"--store={store}", f"--save-snapshot={tmp_path / 'db'}"
+    for flags in ([], [f"--lineage={listed['lineages'][0]['id']}"]):
+        assert (kvorum(*restore, *flags).returncode, (tmp_path / "db").exists()) == (FAILED, False)
+    answer_of(*restore, f"--backup={second.name}")
+
+    repair()
+    assert back_up(member, store, "--keep=1").returncode == DONE
+    assert len(backups_of(str(store))) == 1
