@@ -370,7 +370,8 @@ def test_backup_store_restores_whole(written: Written, tmp_path: Path) -> None:
     store, data_dir = written.folder / "store", tmp_path / "data"
     assert store.exists() == written.release.has_backup_store
     if store.exists():
-        TODAY.run("kvorum", "restore", f"--store={store}", f"--data-dir={data_dir}")
+        flags = f"--store={store}", f"--data-dir={data_dir}", "--bump-revision=0"
+        TODAY.run("kvorum", "restore", *flags)
         check_served(data_dir, written.release, written.at_stop)
 
 
@@ -404,7 +405,7 @@ def test_backup_store_keeps_its_lineages(release: Release, tmp_path: Path) -> No
             assert listed.items() >= lineage.items()
             data_dir = tmp_path / lineage["id"]
             flags = f"--store={store}", f"--lineage={lineage['id']}", f"--data-dir={data_dir}"
-            TODAY.run("kvorum", "restore", *flags)
+            TODAY.run("kvorum", "restore", *flags, "--bump-revision=0")
             check_served(data_dir, anonymous, contents)
         asyncio.run(write_history(server.target, anonymous, b"later"))
         backup(TODAY, "--once", f"--endpoints={server.target}")

@@ -14,7 +14,7 @@ from kvorum.ops.recovery.survivor import Survivor
 from tests.cluster import start_cluster, start_member
 from tests.robustness.calls import Calls
 from tests.runbook.background import background_runs, start_with_printed_flags
-from tests.runbook.ops_cli import answer_of, kvorum
+from tests.runbook.ops_cli import WRONG_USE, answer_of, kvorum
 from tests.servers import Server, free_port
 from tests.waiting import wait_until
 
@@ -54,26 +54,14 @@ def test_restore_without_token_gets_new_ids_each_time(
     assert len(ids) == 3
 
 
-def test_restore_on_each_machine_without_token_agrees_and_warns(
-    source: Server, store: Path, tmp_path: Path
-) -> None:
-    for name, url in PEERS.items():
-        flags = (f"--name={name}", f"--initial-advertise-peer-urls={url}", INITIAL_CLUSTER)
-        done = kvorum("restore", f"--store={store}", f"--data-dir={tmp_path / name}", *flags)
-        assert done.returncode == 0, done.stderr
-        assert re.search(r"repeats the IDs.*--initial-cluster-token=restored-\w+\n", done.stderr)
-        assert "`kvorum doctor`" in done.stderr.splitlines()[-1]
-    assert cluster_id_of(tmp_path / "m1") == cluster_id_of(tmp_path / "m2")
-
-
 @pytest.mark.extended
-def test_restore_dry_run_for_one_of_several_members_prints_fresh_token(
+def test_restore_of_one_kubernetes_member_asks_for_the_bump_before_any_step(
     source: Server, store: Path
 ) -> None:
     flags = ("--name=m1", f"--initial-advertise-peer-urls={PEERS['m1']}", INITIAL_CLUSTER)
-    words = ("restore", f"--store={store}", "--data-dir=new", "--kubernetes", "--dry-run", *flags)
-    first, second = (answer_of(*words)["steps"][0] for _ in range(2))
-    assert "--initial-cluster-token=restored-" in first != second
+    done = kvorum("restore", f"--store={store}", "--data-dir=new", "--kubernetes", *flags)
+    assert (done.returncode, "1/7" in done.stderr) == (WRONG_USE, False)
+    assert len(re.findall(r" --kubernetes .* --bump-revision=\d{16}\b", done.stderr)) == 2
 
 
 @pytest.mark.extended

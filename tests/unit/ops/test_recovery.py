@@ -17,6 +17,7 @@ from pathlib import Path
 import pytest
 
 from kvorum.cli.kvorum.commands.recover_quorum import most_advanced
+from kvorum.datadir.baseline import read_baseline
 from kvorum.datadir.hashkv import file_hash_kv
 from kvorum.datadir.inputs import open_input
 from kvorum.datadir.verify import verify_data_dir
@@ -37,6 +38,7 @@ from kvorum.wal import Wal, valid_snapshot_entries
 from kvorum.wal.segments import list_segments
 from tests.cluster import start_member
 from tests.robustness.calls import Calls
+from tests.runbook.backups import keys_in
 from tests.runbook.ops_cli import answer_of
 from tests.unit.embed.clusters import NAMES, member_of, new_url
 from tests.waiting import async_wait_until
@@ -48,8 +50,8 @@ def read(data_dir: Path) -> Survivor:
     return Survivor.read(data_dir, None, CHECKS)
 
 
-def recover(data_dir: Path) -> Recovered:
-    return force_new_cluster(read(data_dir), data_dir.parent, CHECKS)
+def recover(data_dir: Path, bump: int | None = None) -> Recovered:
+    return force_new_cluster(read(data_dir), data_dir.parent, CHECKS, bump)
 
 
 @pytest.mark.integration
@@ -165,7 +167,10 @@ def put(key: bytes, value: bytes = b"value") -> InternalRaftRequest:
 
 
 @pytest.mark.integration
-async def test_recovery_with_unapplied_writes_and_compaction_applies_them(tmp_path: Path) -> None:
+@pytest.mark.parametrize("bump", [None, 0, pytest.param(1000, marks=pytest.mark.extended)])
+async def test_recovery_with_unapplied_writes_and_compaction_applies_them(
+    tmp_path: Path, bump: int | None
+) -> None:
     data_dir = await stopped_member(
         tmp_path,
         put(b"a", bytes(1 << 20)),
@@ -173,10 +178,13 @@ async def test_recovery_with_unapplied_writes_and_compaction_applies_them(tmp_pa
         InternalRaftRequest(delete_range=DeleteRangeRequest(key=b"a")),
         InternalRaftRequest(compaction=CompactionRequest(revision=4)),
     )
-    baseline = recover(data_dir).baseline
-    assert (baseline.revision, baseline.compact_revision) == (4, 4)
+    recovered = recover(data_dir, bump)
+    first = {None: recovered.first_revision, 0: 4, 1000: 1004}[bump]
+    assert (recovered.revision, recovered.first_revision) == (4, first)
+    assert (len(str(first)) == 14) == (bump is None)
+    assert read_baseline(data_dir / "member" / "snap" / "db").compact_revision == first
     async with member_of(tmp_path, "m1", {"m1": new_url()}) as member:
-        assert member.server.state.store.revision == 4
+        assert member.server.state.store.revision == first
 
 
 @pytest.mark.integration
@@ -204,7 +212,7 @@ async def test_recovery_of_database_over_default_quota_raises_no_alarm(tmp_path:
             backend.delete(ALARM, b"%d" % number)
     try:
         assert database.stat().st_size > 2 << 30
-        assert recover(data_dir).baseline.revision == 2
+        assert recover(data_dir).revision == 2
         with open_input(database) as recovered:
             assert recovered.last(ALARM.name) is None
     finally:
@@ -238,9 +246,12 @@ async def test_recovery_killed_at_any_rename_or_unlink_starts_and_resumes(tmp_pa
         assert code == 9
         shutil.copytree(data_dir, tmp_path / "trial" / "started")
         async with member_of(tmp_path / "trial", "started", {"started": new_url()}) as member:
-            assert member.server.state.store.revision == 3
+            revision = member.server.state.store.revision
+        assert revision == 3 or revision > 10**13  # before or after the bump
         assert verify_data_dir(tmp_path / "trial" / "started") == []
-        assert recover(data_dir).baseline.revision == 3
+        recovered = recover(data_dir)
+        assert recovered.revision == revision < recovered.first_revision
+        assert keys_in(data_dir / "member" / "snap" / "db").keys() >= {b"a", b"b"}
         shutil.rmtree(tmp_path / "trial")
     assert allowed > 6
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from dataclasses import asdict, replace
+from itertools import product
 from pathlib import Path
 
 import pytest
@@ -60,10 +61,10 @@ def test_restore_with_failed_verification_creates_nothing(
     assert names_below(tmp_path) == []
 
 
-def test_derived_token_with_other_source_or_data_differs(baseline: DatabaseBaseline) -> None:
+def test_derived_token_with_other_source_data_or_bump_differs(baseline: DatabaseBaseline) -> None:
     others = [
         replace(baseline, **{name: value * 2 or 1}) for name, value in asdict(baseline).items()
     ]
-    tokens = [derived_token(source, one) for source in "ab" for one in (baseline, *others)]
+    tokens = [derived_token(*one) for one in product("ab", (baseline, *others), (1000, 1001))]
     assert len(set(tokens)) == len(tokens)
-    assert derived_token("a", replace(baseline)) == tokens[0]
+    assert derived_token("a", replace(baseline), 1000) == tokens[0]

@@ -16,12 +16,13 @@ from kvorum.ops.errors import OperationError
 from kvorum.ops.pod import new_cluster, volume
 from kvorum.ops.pod.password import read_password
 from kvorum.ops.pod.settings import PodSettings
+from kvorum.ops.recovery import bump
 from kvorum.storage import Backend
 from tests.unit.ops.pod.model import release_in
 
 
 async def test_each_restore_has_a_later_revision_and_the_current_password(tmp_path, monkeypatch):
-    monkeypatch.setattr(new_cluster, "unix_ms", itertools.count(2 * 10**12).__next__)
+    monkeypatch.setattr(bump, "unix_ms", itertools.count(2 * 10**12).__next__)
     monkeypatch.setattr("kvorum.auth.store.hash_password", lambda text, _: hash_password(text, 4))
     monkeypatch.setattr(new_cluster, "RESTORE_SECRET", tmp_path)
     directories, revisions = volume.Directories(tmp_path / "data"), [1]
@@ -47,13 +48,6 @@ async def test_each_restore_has_a_later_revision_and_the_current_password(tmp_pa
     assert revisions == sorted(set(revisions))
     assert all(f"{one + 1:.14g}" == str(one + 1) for one in revisions)  # as lua-cjson writes it
     assert "SOURCE" not in os.environ
-
-
-def test_data_with_a_revision_in_microseconds_gets_a_later_one_each_time(monkeypatch):
-    clock = itertools.count(2 * 10**12).__next__
-    monkeypatch.setattr("kvorum.ops.recovery.restore.unix_ms", clock)
-    first, second = (new_cluster._first_revision(10**15) for _ in range(2))
-    assert 10**15 < first < second
 
 
 def first_pod(path, **fields):

@@ -15,12 +15,14 @@ from kvorum.cli.kvorum.runner import (
 )
 from kvorum.cli.shared.cobra import Context, command, flag
 from kvorum.cli.shared.interrupts import cleanup_on_signal
-from kvorum.cli.shared.pflag import PATH, STRINGS
+from kvorum.cli.shared.pflag import PATH, STRINGS, UINT64
 from kvorum.client import ConnectDeadlineError
+from kvorum.datadir.amend import read_revision
 from kvorum.errors import ConfigError
 from kvorum.ops.cluster_status import ClusterView, MemberView, fetch_cluster_status
 from kvorum.ops.errors import OperationError
 from kvorum.ops.members.plan import add_command
+from kvorum.ops.recovery.bump import BUMP, BUMP_HELP, add_bump
 from kvorum.ops.recovery.quorum import PEERS_CHECK, check_recovery, force_new_cluster
 from kvorum.ops.recovery.survivor import read_survivors
 
@@ -39,6 +41,8 @@ cluster, and verifies it against a copy of the original. The member must be stop
 directories, the most up-to-date one is used. Then start the member as usual, and add the others
 again.
 
+The revision is bumped and marked as compacted, so that every watcher lists its keys again.
+
   kvorum recover-quorum --endpoints=http://10.0.0.1:2379,http://10.0.0.2:2379
   kvorum recover-quorum --data-dir=/var/lib/etcd
 """,
@@ -49,6 +53,7 @@ again.
 @flag("data-dir", STRINGS, [], "data directories of stopped survivors, comma-separated")
 @flag("wal-dir", STRINGS, [], "their --wal-dir, if they have one, in the same order")
 @flag("copy-dir", PATH, "", "where to copy the original  [default: beside the data directory]")
+@flag(BUMP, UINT64, 0, BUMP_HELP)
 @skip_check_flag(PEERS_CHECK)
 def recover_quorum(call: Context) -> None:
     with cleanup_on_signal():
@@ -57,8 +62,8 @@ def recover_quorum(call: Context) -> None:
 
 async def _print_steps(operation: Operation) -> None:
     """Print the surviving members and the recovery steps."""
-    if operation.call.get_strings("wal-dir"):
-        raise ConfigError("--wal-dir needs --data-dir")
+    for name in sorted({"wal-dir", "copy-dir", BUMP} & operation.call.flag_set.changed):
+        raise ConfigError(f"--{name} needs --data-dir")
     try:
         view = await fetch_cluster_status(operation.client)
     except ConnectDeadlineError:
@@ -140,14 +145,19 @@ async def _recover(operation: Operation) -> None:
     survivors = read_survivors(_paths(call, "data-dir"), _paths(call, "wal-dir"), checks)
     best = survivors[0]
     copy_dir = Path(call.get_str("copy-dir") or best.data_dir.parent)
+    bump = call.get_int(BUMP) if BUMP in call.flag_set.changed else None
+    if bump:  # before anything changes; each Raft entry can add a revision
+        add_bump(read_revision(best.database) + best.last_index, bump)
     await check_recovery(survivors, copy_dir, checks)
     if operation.dry_run:
         operation.report_progress("not checked: the result, which only the real run can verify")
         text = f"would turn {best.data_dir} into a single-member cluster"
         operation.result({"data_dir": str(best.data_dir)}, text)
         return
-    recovered = force_new_cluster(best, copy_dir, checks)
-    copy, revision = recovered.copy, recovered.baseline.revision
+    recovered = force_new_cluster(best, copy_dir, checks, bump)
+    copy, revision = recovered.copy, recovered.revision
+    if recovered.first_revision != revision:
+        operation.report_progress(f"the member will start at revision {recovered.first_revision}")
     joining = [add_command(member.name, member.peer_urls) for member in recovered.removed]
     lines = [
         f"{best.data_dir} is now a single-member cluster. The original is saved in {copy}.",
