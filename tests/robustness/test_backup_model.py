@@ -26,13 +26,13 @@ from kvorum.datadir.incremental import LEASE_TTL_S
 from kvorum.datadir.inputs import open_input
 from kvorum.errors import KvorumError
 from kvorum.mvcc.keyvalue import parse
-from kvorum.mvcc.revision import is_tombstone
+from kvorum.mvcc.revision import is_tombstone, main_of
 from kvorum.ops.backup.catalog.codec import Unpacker
 from kvorum.ops.backup.catalog.layout import read_catalog
 from kvorum.ops.backup.catalog.lineage import group_lineages
 from kvorum.ops.backup.catalog.verification import verify_store
 from kvorum.ops.backup.stores.store import DirectoryStore
-from kvorum.ops.recovery.point_in_time import RestoreTarget, choose_backups
+from kvorum.ops.recovery.point_in_time import RestoreTarget
 from kvorum.ops.recovery.sources import StoreSource
 from kvorum.proto.lease_pb2 import Lease
 from tests.cluster import start_member
@@ -293,7 +293,7 @@ class World:
             "restore", f"--store={self.path}", f"--backup={backup.directory}",
             f"--to-revision={revision}", f"--data-dir={server.data_dir}", "--name=m1",
             f"--initial-cluster=m1={server.peer_url}", f"--initial-cluster-token={self.token}",
-            f"--initial-advertise-peer-urls={server.peer_url}",
+            f"--initial-advertise-peer-urls={server.peer_url}", "--bump-revision=0",
             *([f"--for-stock={self.kind[5:]}"] if self.kind != "kvorum" else []),
         )  # fmt: skip
         states = {number: old.states[number] for number in range(1, revision + 1)}
@@ -361,13 +361,15 @@ class World:
         twin.burst()
         self.back_up(twin)
         self.wait_steady()
-        with self.paused():
+        with self.paused(), tempfile.TemporaryDirectory(dir=self.folder) as place:
             try:
-                chosen = choose_backups(self.offered(), RestoreTarget())[0]
+                source = StoreSource(self.store, RestoreTarget(), Unpacker(), quiet)
+                source.snapshot(Path(place))
             except KvorumError as error:
-                assert self.is_damaged or "; pass --lineage=" in str(error)  # noqa: PT017
+                assert self.is_damaged or "; pass --" in str(error)  # noqa: PT017
             else:
-                assert self.history_of(chosen) is self.site.history, "it takes the other cluster"
+                is_live = self.history_of(source.backup) is self.site.history
+                assert is_live, "it takes the other cluster"
 
     def damage_file(self):
         self.wait_steady()
@@ -417,12 +419,30 @@ class World:
         self.counts["restores"] += 1
         return keys
 
+    def has_been_overtaken(self, lineage):
+        """Return whether another history has joined, as it may if it has compacted all evidence."""
+        joins = [
+            (earlier, later)
+            for earlier, later in itertools.pairwise(
+                sorted(lineage.backups, key=lambda one: one.time_ms)
+            )
+            if self.history_of(earlier) is not self.history_of(later)
+        ]
+        for earlier, later in joins:
+            rows = {bytes.fromhex(row) for row in earlier.witnesses}
+            assert all(main_of(row) <= later.compact_revision for row in rows), (
+                "a lineage has two histories"
+            )
+        return bool(joins)
+
     def check(self):
         with self.paused():
             catalog = self.offered()
             for lineage in group_lineages(catalog.backups):
                 offered = [at for first, last in lineage.ranges for at in range(first, last + 1)]
                 history = self.history_of(lineage.last)
+                if self.has_been_overtaken(lineage):
+                    continue
                 for revision in {offered[0], offered[-1], *self.random.choices(offered, k=SAMPLES)}:
                     keys = self.restored(RestoreTarget(revision=revision, lineage=lineage.id))
                     assert keys == history.states[revision], "a lineage has two histories"

@@ -358,7 +358,7 @@ def test_member_whose_hash_no_other_has_is_never_the_source(tmp_path):
                 "restore", f"--store={stores[b'right' if index else b'wrong']}",
                 f"--data-dir={member.data_dir}", f"--name={member.name}",
                 f"--initial-cluster={cluster.initial_cluster}", "--initial-cluster-token=same",
-                f"--initial-advertise-peer-urls={member.peer_url}",
+                f"--initial-advertise-peer-urls={member.peer_url}", "--bump-revision=0",
             )  # fmt: skip
         cluster.start()
         cluster.wait_healthy()

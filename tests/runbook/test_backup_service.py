@@ -154,7 +154,8 @@ def test_backup_and_restore_dry_runs_change_nothing(tmp_path: Path) -> None:
         assert "would store an incremental segment every 5 s" in preview.stdout
         assert "not checked: locking, writing" in preview.stderr
     told = answer_of("restore", store, f"--data-dir={data_dir}", "--dry-run")
-    assert told == {"from": name, "revision": 1, "would_create": [data_dir], "steps": []}
+    revisions = {"revision": 1, "highest_revision": 1}
+    assert told == {"from": name, **revisions, "would_create": [data_dir], "steps": []}
     assert set(tmp_path.rglob("*")) == before
 
 
@@ -309,8 +310,8 @@ def test_restore_skips_incomplete_and_rejects_damaged_backup(tmp_path: Path) -> 
         (["restore", "--store=.", "--data-dir=x", "--to-time=2999-01-01"], "in the future"),
         (["restore", "--store=.", "--save-snapshot=x", "--kubernetes"], "pass --data-dir"),
         (
-            ["restore", "--store=.", "--data-dir=x", "--mark-compacted", "--dry-run"],
-            "set both flags",
+            ["restore", "--store=.", "--data-dir=x", "--mark-compacted=false", "--dry-run"],
+            "pass only --bump-revision=0",
         ),
         (
             ["restore", "--store=.", "--data-dir=x", "--for-stock=3.8"],

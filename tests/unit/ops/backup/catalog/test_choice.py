@@ -644,3 +644,21 @@ def test_only_a_contradicting_chain_of_the_same_lineage_is_a_fork(tmp_path):
     assert forked_from(backups[0], original, backups) == []  # it lacks that revision
     original.put(b"key", b"original")
     assert forked_from(backups[0], original, backups) == [fork]
+
+
+def test_chain_that_goes_on_behind_a_backup_with_a_gap_is_a_fork(tmp_path):
+    writer = store_life.StoreWriter(tmp_path, 0, random.Random(0))
+    live, twin = store_life.Cluster(), store_life.Cluster()
+    chain = writer.back_up(live)
+    for _ in range(9):
+        twin.put(b"key", b"twin")
+    twin.compact()
+    live.put(b"key", b"live")
+    late = writer.capture(live, 2)
+    joined = writer.back_up(twin)
+    writer.append(chain, late)  # it was received before that backup, as in one history
+    assert forked_from(joined, twin, read_catalog(writer.store).backups) == []
+    live.put(b"key", b"live")
+    writer.append(chain, writer.capture(live, 3))
+    backups = read_catalog(writer.store).backups
+    assert forked_from(joined, twin, backups) == [backups[0]]
