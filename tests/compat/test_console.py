@@ -28,6 +28,8 @@ VARYING = {"committed", "applied", "size", "in_use", "time_s", "size_bytes", "ve
 """These fields of `status` and `doctor` depend on the time, so only their types are compared."""
 STREAMS = {"search", "usage", "space", "table", "counts", "whole"}
 """Progress comes before their result. The others answer with one JSON document."""
+REMOVED = {"weight", "cure", "pieces"}
+"""Fields of the last release that the changelog's upgrade steps name."""
 
 Request = tuple[str, dict[str, Any]]
 
@@ -97,10 +99,17 @@ def differences(old: Any, new: Any, path: str) -> Iterator[str]:
             yield f"{path}: {old!r:.200} has become {new!r:.200}"
 
 
+def without_removed(document: dict[str, Any]) -> dict[str, Any]:
+    return {name: value for name, value in document.items() if name not in REMOVED}
+
+
 def answer(console: Console, name: str, arguments: dict[str, Any]) -> dict[str, Any]:
     reply = console.post(name, **arguments)
     assert name in STREAMS or len(reply.lines) == 1, name
-    return {"status": reply.status, **reply.lines[-1]}
+    result = reply.lines[-1]
+    if name in {"doctor", "backups"}:
+        result = json.loads(json.dumps(result), object_hook=without_removed)
+    return {"status": reply.status, **result}
 
 
 def write(console: Console) -> list[dict[str, Any]]:
