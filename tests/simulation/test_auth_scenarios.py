@@ -11,9 +11,11 @@ from kvorum import client as library
 from kvorum.client.options import ClientOptions
 from kvorum.errors import MemberNotLearnerError, UserEmptyError
 from kvorum.proto import rpc_pb2 as rpc
+from kvorum.server.api.watch_permissions import RECHECK_INTERVAL_S
 from kvorum.server.interfaces.clients import Caller
 from tests.simulation.clients.client import Client
 from tests.simulation.clients.operator_requests import auth_request
+from tests.simulation.clients.watcher import Watcher
 from tests.simulation.cluster import Simulation
 from tests.simulation.settings import OPTIONS, Settings
 
@@ -56,6 +58,24 @@ def test_anonymous_read_on_a_member_that_has_yet_to_enable_auth_is_denied(
     assert not behind.server.state.auth.enabled
     ready.heal()
     ready.run_until(reading.done, "the read ends")
+
+
+def test_watch_on_a_follower_gets_no_event_after_its_user_is_deleted(ready: Simulation) -> None:
+    ready.call(*auth_request("UserAdd", name=b"ann", password=b"secret"))
+    ready.call(*auth_request("UserGrantRole", user=b"ann", role=b"root"))
+    enable_and_write(ready)
+    ready.is_eventful = False  # so the watcher keeps its stream
+    watcher = Watcher(Client(ready, "ann", b"ann"), b"k", b"l", machine=ready.followers[0])
+    watching = ready.spawn(watcher.run())
+    ready.run_until(lambda: watcher.next_revision, "the watch is created")
+    ready.call(*auth_request("UserDelete", name=b"ann"))
+    ready.run(2 * RECHECK_INTERVAL_S + 1)
+    ready.put(b"k-later")
+    ready.run(1)
+    assert [event.kv.key for event in watcher.missing(ready.oracle.model.now.revision)] == [
+        b"k-later"
+    ]
+    watching.cancel()
 
 
 def test_serializable_range_stream_is_checked_when_it_starts_to_read(ready: Simulation) -> None:

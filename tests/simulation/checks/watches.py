@@ -15,6 +15,7 @@ from tests.simulation.checks.divergence import is_superseded
 from tests.simulation.clients.client import Call
 from tests.simulation.model import answers
 from tests.simulation.model.model import Model
+from tests.simulation.model.model_auth import READ
 from tests.simulation.model.model_keys import FROM_KEY, is_within
 from tests.simulation.situations import situation
 from tests.simulation.world.timeline import describe
@@ -160,6 +161,9 @@ class Watches:
             for one in self.by_id.values():
                 if not one.has_ended:
                     self._check_progress(one, response)
+        elif response.cancel_reason:
+            self._require(watch and self._has_lost(watch), "is still permitted:", response)
+            self.by_id.pop(response.watch_id).has_ended = True
         elif response.canceled and not response.compact_revision:
             self._require(watch and response.watch_id in self._cancelling, "unasked:", response)
             self._cancelling.remove(response.watch_id)
@@ -173,6 +177,15 @@ class Watches:
             else:
                 self._require(watch.request.progress_notify, "nobody asked for", response)
                 self._check_progress(watch, response)
+
+    def _has_lost(self, watch: Watch) -> bool:
+        """Return whether the user has lacked the watch's permission at some time, by any token."""
+        user = self._sim.responses.access.token(self._token).user if self._token else None
+        key, range_end = watch.request.key or b"\0", watch.request.range_end
+        return user is not None and any(
+            state.auth.enabled and not state.auth.permits(user, READ, key, range_end)
+            for state in answers.since(self._sim.oracle, self._opened_index)
+        )
 
     def _check_created(self, response: rpc.WatchResponse) -> None:
         self._require(self._creating, "nobody asked for", response)
