@@ -78,7 +78,7 @@ def test_certificate_expiry_is_logged_and_exported_as_metric(tmp_path: Path) -> 
     flags = [f"--cert-file={pair.cert}", f"--key-file={pair.key}"]
     with start_server(client_schemes=("http", "https"), extra_flags=flags) as server:
         with urlopen(f"{server.client_url}/metrics") as page:
-            (metric,) = (line for line in page if line.startswith(b"kvorum_certificate_valid"))
+            (metric,) = (line for line in page if line.startswith(b"kvorum_certificate_expiration"))
         (warning,) = (line for line in server.log_text().splitlines() if WARNING in line)
     assert str(pair.cert) in warning
     assert f"{end:%FT%TZ}" in warning
