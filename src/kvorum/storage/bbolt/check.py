@@ -13,12 +13,10 @@ from kvorum.storage.bbolt.format import (
     BRANCH,
     BUCKET_FLAG,
     COUNT_MANY,
-    FREELIST,
     HEADER_BYTES,
     NO_FREELIST,
     PAGE_HEADER,
     Meta,
-    type_name,
 )
 from kvorum.storage.bbolt.pages import (
     FIRST_DATA_PAGE,
@@ -67,19 +65,13 @@ class _Check:
 
     def freelist(self, page_id: int) -> None:
         """Check the freelist: no duplicates, and all below the high-water mark."""
-        high_water = self._pages.high_water
-        if not FIRST_DATA_PAGE <= page_id < high_water:
-            self._report(page_id, f"out of bounds: {high_water}")
+        try:
+            data, at = self._pages.freelist(page_id), HEADER_BYTES
+        except BadPage as bad:
+            self._report(bad.page_id, bad.reason)
             return
-        own_id, flags, count, overflow = PAGE_HEADER.unpack_from(self._pages.raw(page_id))
-        if own_id != page_id or flags != FREELIST:
-            self._report(page_id, f"invalid type: {type_name(flags)}")
-            return
-        if page_id + overflow >= high_water:
-            self._report(page_id + overflow, f"out of bounds: {high_water}")
-            return
+        _, _, count, overflow = PAGE_HEADER.unpack_from(data)
         self._states[page_id : page_id + overflow + 1] = bytes([_REACHABLE]) * (overflow + 1)
-        data, at = self._pages.raw(page_id, overflow + 1), HEADER_BYTES
         if count == COUNT_MANY:
             (count,) = _ID.unpack_from(data, at)
             at += _ID.size

@@ -57,9 +57,9 @@ class BoltFile:
     def __init__(self, path: Path, fd: int, metas: list[Meta | str]) -> None:
         """Use `BoltFile.open`."""
         self.path, self._fd = path, fd
-        self.meta = _newest(path, metas)
+        self.meta = newest_meta(path, metas)
         self.size_bytes = self.meta.high_water * self.meta.page_size
-        self._check_size()
+        check_meta(path, fd, self.meta)
         self._pages = Pages(path, fd, self.meta)
         self._owners = Owners(self.meta.high_water)
         self._buckets = self._read_buckets()
@@ -86,7 +86,7 @@ class BoltFile:
                 raise ConfigError(f"{path} is not a regular file")
             if lock:
                 _lock_shared(path, fd)
-            return cls(path, fd, _read_metas(path, fd))
+            return cls(path, fd, read_metas(path, fd))
         except BaseException:
             os.close(fd)
             raise
@@ -150,24 +150,6 @@ class BoltFile:
     def __exit__(self, *_: object) -> None:
         self.close()
 
-    def _check_size(self) -> None:
-        meta = self.meta
-        size = os.fstat(self._fd).st_size
-        if size < self.size_bytes:
-            raise CorruptionError(
-                self.path,
-                size,
-                f"the file is truncated: it has {size} bytes and should have {self.size_bytes}",
-                "take a complete copy, or restore from a snapshot",
-            )
-        if not FIRST_DATA_PAGE <= meta.root < meta.high_water:
-            raise CorruptionError(
-                self.path,
-                None,
-                f"the root bucket is at page {meta.root}, but of {meta.high_water} pages",
-                ADVICE,
-            )
-
     def _read_buckets(self) -> dict[bytes, _Bucket]:
         buckets: dict[bytes, _Bucket] = {}
         root = self.meta.root
@@ -212,7 +194,7 @@ def _lock_shared(path: Path, fd: int) -> None:
             ) from error
 
 
-def _read_metas(path: Path, fd: int) -> list[Meta | str]:
+def read_metas(path: Path, fd: int) -> list[Meta | str]:
     """Return the two meta pages, or the error of each.
 
     If the first is corrupt the page size is unknown, so the second is searched at every possible
@@ -236,7 +218,7 @@ def _read_at_meta(path: Path, fd: int, page_at: int) -> bytes:
     return read_at(path, fd, page_at + HEADER_BYTES, META_BYTES)
 
 
-def _newest(path: Path, metas: list[Meta | str]) -> Meta:
+def newest_meta(path: Path, metas: list[Meta | str]) -> Meta:
     """Return the valid meta page with the highest transaction ID."""
     sound = [meta for meta in metas if isinstance(meta, Meta)]
     if not sound:
@@ -250,3 +232,23 @@ def _newest(path: Path, metas: list[Meta | str]) -> Meta:
             f"its metas have page sizes {sound[0].page_size} and {sound[1].page_size}", ADVICE,
         )  # fmt: skip
     return max(sound, key=lambda meta: meta.txid)
+
+
+def check_meta(path: Path, fd: int, meta: Meta) -> None:
+    """Raise CorruptionError unless the file has all pages of a meta page, and its root."""
+    size_bytes = meta.high_water * meta.page_size
+    size = os.fstat(fd).st_size
+    if size < size_bytes:
+        raise CorruptionError(
+            path,
+            size,
+            f"the file is truncated: it has {size} bytes and should have {size_bytes}",
+            "take a complete copy, or restore from a snapshot",
+        )
+    if not FIRST_DATA_PAGE <= meta.root < meta.high_water:
+        raise CorruptionError(
+            path,
+            None,
+            f"the root bucket is at page {meta.root}, but of {meta.high_water} pages",
+            ADVICE,
+        )
