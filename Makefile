@@ -55,7 +55,7 @@ COMPILED_TESTS := $(addprefix tests/unit/,client cluster datadir embed http2 mvc
 	rpc server storage wal test_histogram.py) tests/smoke \
 	$(addprefix tests/interop/test_,mixed_clusters.py mixed_auth.py lagging_members.py)
 INTEGRATION_TOOLS := $(VENV)/.interop $(STOCK)/.done .stock/3.5/.done .stock/3.6/.done \
-	.stock/kubernetes/.done .stock/helm/.done
+	.stock/bbolt/.done .stock/kubernetes/.done .stock/helm/.done
 EXTENDED_TOOLS := $(INTEGRATION_TOOLS) .stock/3.2/.done .stock/3.3/.done .stock/3.7/.done images
 # The client and etcdctl also run on Windows and macOS.
 PORTABLE := $(addprefix -p kvorum.,client facade http2 cli.etcdctl cli.shared) -m kvorum.durable
@@ -79,7 +79,7 @@ unexport PYTHONDONTWRITEBYTECODE
 .PHONY: help up check test test-integration test-extended test-compiled test-all coverage robustness soak
 .PHONY: soak-aging stress test-node images publish
 .PHONY: simulate lowest interop wheel bundle release lint lint-js lint-workflows format docs lock figures bench bench-single clean
-.PHONY: stock stock32 stock33 stock35 stock36 stock37 kubernetes emulators
+.PHONY: stock stock32 stock33 stock35 stock36 stock37 bbolt kubernetes emulators
 
 ##@ Every day
 
@@ -239,6 +239,8 @@ stock35: .stock/3.5/.done  ## the same for a late 3.5, the reference of emulated
 
 stock37: .stock/3.7/.done  ## the same for 3.7
 
+bbolt: .stock/bbolt/.done  ## Go's bbolt, against which the engine is tested (needs Go)
+
 kubernetes: .stock/kubernetes/.done .stock/helm/.done  ## fetch a Kubernetes control plane, Helm and CoreDNS from conda-forge (needs micromamba)
 
 emulators: $(VENV)/.emulators .stock/azurite/.done  ## install emulators of Azure's and Google's object storage, and their clients (needs micromamba)
@@ -328,6 +330,11 @@ $(NODE)/disk.img: .stock/3.6/.done .stock/kubernetes/.done .stock/crictl/.done \
 		tests/node/disk.py $(shell find tests/node/root -type f) | $(VENV)/.dev
 	.ci/packages node
 	$(BIN)/python -m tests.node.disk $@
+
+.stock/bbolt/.done: $(wildcard tools/bbolt/*)
+	cd tools/bbolt && export CGO_ENABLED=0 && go build -trimpath -o ../../$(@D)/bin/turn . && \
+		go build -trimpath -o ../../$(@D)/bin/bbolt go.etcd.io/bbolt/cmd/bbolt
+	@touch $@
 
 .stock/crictl/.done: tools/crictl/go.mod tools/crictl/go.sum
 	cd $(<D) && CGO_ENABLED=0 go build -trimpath -o ../../$(@D)/bin/crictl sigs.k8s.io/cri-tools/cmd/crictl

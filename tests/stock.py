@@ -91,6 +91,15 @@ def require_kubernetes() -> Path:
     return directory
 
 
+def require_bbolt() -> Path:
+    """The directory with `bbolt` and `turn` (tools/bbolt); skips the test when it is missing."""
+    require_tier("integration", "Go's bbolt")
+    directory = STOCK / "bbolt" / "bin"
+    if not (directory / "turn").exists():
+        pytest.skip("no bbolt: run `make bbolt`")
+    return directory
+
+
 def require_helm() -> Path:
     """The directory with helm and coredns; skips the test when it is missing."""
     require_tier("integration", "Helm")

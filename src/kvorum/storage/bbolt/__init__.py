@@ -1,7 +1,8 @@
-"""bbolt, stock etcd's database format: a validating reader and a bulk writer.
+"""bbolt, stock etcd's database format: a validating reader, a bulk writer, and an engine.
 
 `format` has the structures, `pages` reads page runs, `tree` walks a bucket, `file` is the public
-reader, `check` verifies a file, and `layout` writes one.
+reader, `check` verifies a file, and `layout` writes one. `engine` changes one in place, with
+`nodes`, `transaction` and `freelist`.
 """
 
 from kvorum.storage.bbolt.file import BoltFile, is_bolt

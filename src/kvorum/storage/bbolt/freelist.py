@@ -1,0 +1,73 @@
+"""Which pages of a file are free. As in etcd, that is not stored: opening the file works it out.
+
+A page that commit W wrote and commit F dropped belongs to the commits W to F - 1. It is reused once
+F is durable, and none of those commits is read. So a long reader holds only the pages of its own
+commit, and not those that are written and dropped beside it.
+"""
+
+from __future__ import annotations
+
+from array import array
+from collections.abc import Collection
+from typing import Final
+
+from kvorum.storage.bbolt.pages import FIRST_DATA_PAGE, BadPage
+
+_FREE: Final = b"\1"
+
+
+class Freelist:
+    """Allocates the runs of pages for one commit after another."""
+
+    def __init__(self, high_water: int) -> None:
+        """Begin with all data pages free; `claim` those in use."""
+        self._is_free = bytearray(FIRST_DATA_PAGE) + _FREE * (high_water - FIRST_DATA_PAGE)
+        self._written_in = array("Q", bytes(8 * high_water))
+        """The commit that wrote each run, at its first page; 0 if it was there at the opening."""
+        self._waiting: dict[int, list[tuple[int, int]]] = {}
+        """The dropped runs, by the last commit that has them and may still be read."""
+        self._searched: dict[int, int] = {}
+        """For each length: no such run is free before this page."""
+        self._txid = 0
+        self.used_count = FIRST_DATA_PAGE
+        """The number of pages that the newest commit has."""
+
+    @property
+    def high_water(self) -> int:
+        return len(self._is_free)
+
+    def claim(self, page_id: int, run: int) -> None:
+        """Mark a run of the file as used. Raises BadPage if a page of it already is."""
+        if (taken := self._is_free.find(0, page_id, page_id + run)) >= 0:
+            raise BadPage(taken, "multiple references")
+        self._is_free[page_id : page_id + run] = bytes(run)
+        self.used_count += run
+
+    def begin(self, txid: int, read: Collection[int]) -> None:
+        """Begin a commit. All earlier ones must be durable; `read` has those that have a reader."""
+        self._txid = txid
+        self._searched.clear()
+        for last in [one for one in self._waiting if one not in read]:
+            reader = max((one for one in read if one < last), default=-1)
+            for page_id, run in self._waiting.pop(last):
+                if self._written_in[page_id] <= reader:
+                    self._waiting.setdefault(reader, []).append((page_id, run))
+                else:
+                    self._is_free[page_id : page_id + run] = _FREE * run
+
+    def allocate(self, run: int) -> int:
+        """Return the first page of the lowest free run, or of a new one at the end of the file."""
+        page_id = self._is_free.find(_FREE * run, self._searched.get(run, 0))
+        if page_id < 0:
+            page_id = self.high_water
+            self._is_free += _FREE * run
+            self._written_in.frombytes(bytes(8 * run))
+        self.claim(page_id, run)
+        self._searched[run] = page_id + run
+        self._written_in[page_id] = self._txid
+        return page_id
+
+    def drop(self, page_id: int, run: int) -> None:
+        """Take a run out of the tree. The previous commit still has it, so it is not free yet."""
+        self._waiting.setdefault(self._txid - 1, []).append((page_id, run))
+        self.used_count -= run

@@ -1,0 +1,15 @@
+// Go's bbolt in the version of stock etcd 3.6, to test the engine against: `make bbolt`.
+module kvorum.dev/bbolt
+
+go 1.26.0
+
+tool go.etcd.io/bbolt/cmd/bbolt
+
+require go.etcd.io/bbolt v1.4.3
+
+require (
+	github.com/inconshreveable/mousetrap v1.1.0 // indirect
+	github.com/spf13/cobra v1.8.1 // indirect
+	github.com/spf13/pflag v1.0.6 // indirect
+	golang.org/x/sys v0.29.0 // indirect
+)
