@@ -50,8 +50,14 @@ def test_backup_after_an_encrypted_one_needs_a_recipient_or_the_opt_out(member, 
     repair = make_unreadable(encrypted)
     assert back_up(member, store).returncode == REFUSED
     repair()
+    manifest = (encrypted / "manifest.json").read_bytes()
+    (encrypted / "manifest.json").write_bytes(b"")
+    assert back_up(member, store).returncode == REFUSED
+    (encrypted / "manifest.json").write_bytes(manifest)
     assert back_up(member, store, recipient, "--allow-unencrypted").returncode == WRONG_USE
     assert [*store.glob("0*"), *plain.glob("0*")] == [encrypted]
+    assert back_up(member, plain).returncode == DONE  # as while the other store is down
+    assert back_up(member, store, f"--secondary-store={plain}").returncode == REFUSED
 
     assert back_up(member, store, "--allow-unencrypted").returncode == DONE
     assert back_up(member, store).returncode == DONE

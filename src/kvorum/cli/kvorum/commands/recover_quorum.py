@@ -152,6 +152,8 @@ async def _recover(operation: Operation) -> None:
     if operation.dry_run:
         operation.report_progress("not checked: the result, which only the real run can verify")
         text = f"would turn {best.data_dir} into a single-member cluster"
+        if bump != 0:
+            operation.report_progress("the revision would be bumped, and its history compacted")
         operation.result({"data_dir": str(best.data_dir)}, text)
         return
     recovered = force_new_cluster(best, copy_dir, checks, bump)

@@ -19,21 +19,21 @@ class UnencryptedError(RefusedError):
 
 
 def require_unencrypted(catalogs: Sequence[Catalog], cluster_id: str) -> None:
-    """Raise UnencryptedError unless the cluster's last backup, if any, is in plain text.
+    """Raise UnencryptedError unless the cluster's last backup in each store is in plain text.
 
     A cluster that is new to the stores may have been restored from them, so any backup counts then.
-    So does one whose manifest the store did not give.
+    So does one without a usable manifest, which may be of any cluster.
     """
-    backups = [backup for catalog in catalogs for backup in catalog.backups]
-    own = [backup for backup in backups if backup.cluster_id == cluster_id] or backups
-    snapshots = [(backup.directory, backup.file) for backup in own]
+    is_known = any(one.cluster_id == cluster_id for catalog in catalogs for one in catalog.backups)
     for catalog in catalogs:
-        unreadable = (entry.directory for entry in catalog.unusable if entry.is_unreadable)
-        files = ((directory, file) for directory in unreadable for file in catalog.files[directory])
-        snapshots += [(directory, file) for directory, file in files if file.startswith(FULL)]
-    if snapshots:
-        directory, file = max(snapshots, key=lambda one: (sequence_number(one[0]), one))
-        if file.endswith(ENCRYPTED):
-            raise UnencryptedError(f"the last backup, {directory}, is encrypted")
-    elif errors := [catalog.read_error for catalog in catalogs if catalog.read_error]:
-        raise UnencryptedError(f"the last backup may be encrypted: {errors[0]}")
+        own = (one for one in catalog.backups if one.cluster_id == cluster_id or not is_known)
+        snapshots = [(backup.directory, backup.file) for backup in own]
+        for entry in catalog.unusable:
+            files = catalog.files[entry.directory]
+            snapshots += [(entry.directory, file) for file in files if file.startswith(FULL)]
+        if snapshots:
+            directory, file = max(snapshots, key=lambda one: (sequence_number(one[0]), one))
+            if file.endswith(ENCRYPTED):
+                raise UnencryptedError(f"the last backup, {directory}, is encrypted")
+        elif catalog.read_error and not is_known:
+            raise UnencryptedError(f"the last backup may be encrypted: {catalog.read_error}")

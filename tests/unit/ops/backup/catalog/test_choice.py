@@ -44,6 +44,8 @@ class Cluster:
     id: str = "same"
     revision: int = 1
     raft_offset: int = 3
+    compacted: int = -1
+    member_count: int = 1
     rows: dict = field(default_factory=dict)
     clock_ms: int = 0
     peer_url: str = "http://10.0.0.1:2380"
@@ -88,9 +90,14 @@ class Story:
     def at(self, host):
         self.cluster.peer_url = f"http://{host}:2380"
 
+    def members(self, count, running):
+        """Each takes a Raft entry to be added, and each that runs another for its URLs."""
+        self.cluster.member_count = int(count)
+        self.cluster.raft_offset = int(count) + int(running)
+
     def bump(self, revision):
         self.cluster.raft_offset -= int(revision) - self.cluster.revision
-        self.cluster.revision = int(revision)
+        self.cluster.revision = self.cluster.compacted = int(revision)
 
     def clock(self, seconds):
         self.cluster.clock_ms = 1000 * int(seconds)
@@ -113,7 +120,8 @@ class Story:
         witnesses = rows[:WITNESSES_MAX] + rows[-WITNESSES_MAX:]
         backup = Backup(
             **{"file": "", "sha256": "", "hash_kv": 0},
-            **{"format": FORMAT, "member": "m1", "member_count": 1, "compact_revision": -1},
+            **{"format": FORMAT, "member": "m1", "compact_revision": cluster.compacted},
+            member_count=cluster.member_count,
             directory=new_directory_name((one.directory for one in self.backups), self.now_ms),
             initial_cluster=f"m1={cluster.peer_url}",
             cluster_id=cluster.id,
@@ -187,6 +195,10 @@ CASES = {
     "a second restore from the old lineage": (f"{RESTORED}, C restore A 9, C new_id, C full", "C"),
     "a second restore with the same ID": (f"{FORKED}, C restore A 210, C full", "C"),
     "a quorum recovery": (f"{LIVE}, B survive A 150, B bump 9000, B full", "B"),
+    "a quorum recovery that compacts every witness": (
+        f"{LIVE}, B survive A 210, B shrink 0, B put 1, B bump 9000, B full",
+        "B",
+    ),
     "a restore to other peer URLs": (f"{LIVE}, B restore A 205, B new_id, B at b, B full", "AB"),
     "a restore to the default peer URL": (
         f"A at localhost, {LIVE}, B restore A 205, B new_id, B at localhost, B full",
@@ -205,7 +217,7 @@ CASES = {
         "AB",
     ),
     "a successor after an empty start": (f"{WIPED}, B restore A 210, B full", "B"),
-    "a successor of the small cluster": (f"{WIPED}, B restore E 2, B full", "B"),
+    "a successor of the small cluster": (f"{WIPED}, B restore E 2, B bump 9000, B full", "B"),
     "the directory is put back": (f"{WIPED}, E segment 1, B alias A, B full", "BE"),
     "the cluster outlives an empty backup": (f"{LIVE}, E full, A segment 1", "AE"),
     "a new cluster of a similar size": (TWO, "AB"),
@@ -364,6 +376,10 @@ CASES = {
     "one key after ten": ("A put 10, A full, E put 1, E full", "AE"),
     "an empty start after segments": ("A full, A segment 200, E put 1, E full", "AE"),
     "the same first write": (f"A put 1 setup, {LIVE}, E put 1 setup, E full", "AE"),
+    "the same first write while members are missing": (
+        f"A put 1 setup, {LIVE}, E members 5 3, E put 1 setup, E full",
+        "AE",
+    ),
     "two empty starts": (f"{WIPED}, F put 1, F full", "AEF"),
     "two empty starts with the same write": (f"{WIPED}, F put 1 E, F full", "AF"),
     "the same first write, and many more": (
