@@ -13,7 +13,7 @@ as the classes in `kvorum.errors`, and transport errors as those in `kvorum.clie
 TYPE_CHECKING = False
 if TYPE_CHECKING:
     from kvorum.client.cache import Change, PrefixCache
-    from kvorum.client.calls.endpoint import Endpoint, parse_endpoint
+    from kvorum.client.calls.endpoint import Endpoint, TlsUse, parse_endpoint
     from kvorum.client.calls.tls import TlsOptions
     from kvorum.client.calls.transport import Failure
     from kvorum.client.client import Client
@@ -96,6 +96,7 @@ __all__ = [
     "Session",
     "SnapshotPart",
     "TlsOptions",
+    "TlsUse",
     "TransportError",
     "Txn",
     "WatchLimits",
