@@ -90,7 +90,9 @@ def meaning(fault: Fault, step: Step) -> str:
         return by_code.get(fault.status, FINAL)
     if isinstance(fault, errors.InvalidAuthTokenError | errors.AuthOldRevisionError):
         return UNAPPLIED
-    needs_no_token = isinstance(fault, errors.AuthNotEnabledError | errors.UserEmptyError)
+    # With a client certificate, a call without a token is denied.
+    lacks_token = errors.UserEmptyError | errors.PermissionDeniedError
+    needs_no_token = isinstance(fault, errors.AuthNotEnabledError | lacks_token)
     return UNAPPLIED if step.rpc == "Authenticate" and needs_no_token else FINAL
 
 
