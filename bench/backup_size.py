@@ -56,14 +56,16 @@ def children_of(pid: int) -> list[int]:
 def measure(title: str, *command: object) -> None:
     own_mib = child_mib = 0.0
     begun_s, used = time.monotonic(), os.times()
-    with subprocess.Popen(
-        list(map(str, command)), stdout=subprocess.DEVNULL, stderr=subprocess.PIPE
-    ) as process:
+    with (
+        tempfile.TemporaryFile() as log,
+        subprocess.Popen(list(map(str, command)), stdout=subprocess.DEVNULL, stderr=log) as process,
+    ):
         while process.poll() is None:
             own_mib = max(own_mib, anonymous_mib(process.pid))
             child_mib = max(child_mib, sum(map(anonymous_mib, children_of(process.pid))))
             time.sleep(SAMPLE_S)
-        assert process.returncode == 0, process.stderr and process.stderr.read()
+        log.seek(0)
+        assert process.returncode == 0, log.read()[-1000:]
     cpu_s = sum(os.times()[2:4]) - sum(used[2:4])
     child = f" + {child_mib:.0f} MiB in the verifying member" if child_mib > 10 else ""
     took_s = time.monotonic() - begun_s

@@ -71,6 +71,8 @@ def test_keys_and_troubleshooting_pages_and_readme(operator: Operator, shell_pat
     operator.run_rest()
     with Calls(cluster.targets[0]) as calls:
         assert calls.get(b"/config/app").kvs[0].value == b"first"
+    operator.open("keys.md", "Export and import")
+    operator.run_rest()
 
     env = {"PATH": shell_path, "ETCDCTL_ENDPOINTS": ",".join(cluster.endpoints)}
     readme = "".join(shell_blocks("../README.md"))

@@ -7,7 +7,7 @@ from dataclasses import dataclass
 
 from kvorum.client import Client, TlsOptions
 from kvorum.ops.checks import Checks
-from kvorum.ops.cluster_status import MemberView
+from kvorum.ops.cluster_status import MemberView, fetch_cluster_status
 from kvorum.ops.http_probes import HttpProbe, fetch, probe_member
 
 
@@ -23,6 +23,11 @@ class Invocation:
 
     def report_progress(self, text: str) -> None:
         self.checks.report_progress(text)
+
+    async def require_one_cluster(self) -> None:
+        """Raise RefusedError if the endpoints belong to several clusters."""
+        if len(self.client.endpoints) > 1:
+            (await fetch_cluster_status(self.client)).require_one_cluster()
 
     async def probe(self, member: MemberView) -> HttpProbe:
         """Read a reachable member's metrics and command line."""

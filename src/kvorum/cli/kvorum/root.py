@@ -63,11 +63,13 @@ DEPLOY = Group(
 
 KEYS = Group(
     "keys",
-    "Inspect key sizes, hot keys and history; roll back or undelete keys",
+    "Inspect key sizes, hot keys and history; roll back, undelete, export or import keys",
     {
         "busy": f"{_COMMANDS}.keys.busy:busy",
         "diff": f"{_COMMANDS}.keys.inspect:diff",
+        "export": f"{_COMMANDS}.keys.export:export",
         "history": f"{_COMMANDS}.keys.inspect:history",
+        "import": f"{_COMMANDS}.keys.export:import_",
         "rollback": f"{_COMMANDS}.keys.rollback:rollback",
         "top": f"{_COMMANDS}.keys.inspect:top",
         "tree": f"{_COMMANDS}.keys.inspect:tree",

@@ -42,6 +42,28 @@ def guarded_size(kv: KeyValue) -> int:
     return 2 * len(kv.key) + len(kv.value)
 
 
+async def put_differences(
+    client: Client, changes: AsyncGenerator[Difference, None], begun: int, *, dry_run: bool
+) -> AsyncGenerator[Batch, None]:
+    """Give keys their `after` values, unless they have a lease or were written after `begun`."""
+
+    async def plan() -> AsyncGenerator[tuple[Difference, Skip | None], None]:
+        async for change in changes:
+            live, new = change.before, change.after
+            if new is None:
+                continue
+            if new.lease or (live and live.lease):
+                yield change, Skip.LEASE
+            elif live and live.mod_revision > begun:
+                yield change, Skip.CONFLICT
+            else:
+                yield change, None
+
+    async for batch in group_changes(plan()):
+        async for part in apply_batch(client, batch, dry_run=dry_run):
+            yield part
+
+
 async def group_changes(
     planned: AsyncGenerator[tuple[Difference, Skip | None], None],
 ) -> AsyncGenerator[Batch, None]:

@@ -20,9 +20,9 @@ from kvorum.errors import (
 )
 from kvorum.ops.connection_errors import is_auth_error, reason_of
 from kvorum.ops.errors import OperationError
-from kvorum.ops.keys.batches import Batch, Skip, apply_batch, group_changes
+from kvorum.ops.keys.batches import Batch, put_differences
 from kvorum.ops.keys.pager import Range, is_in_range
-from kvorum.ops.keys.reader import Difference, compare_reads, read
+from kvorum.ops.keys.reader import compare_reads, read
 from kvorum.proto.kv_pb2 import KeyValue
 
 
@@ -35,26 +35,11 @@ async def copy_back(
         ConfigError: the copy lacks that revision or those keys, or is the cluster itself.
         OperationError: it cannot be read.
     """
-    async for batch in group_changes(_plan(client, copy, keys, revision)):
-        async for part in apply_batch(client, batch, dry_run=dry_run):
-            yield part
-
-
-async def _plan(
-    client: Client, copy: Client, keys: Range, revision: int
-) -> AsyncGenerator[tuple[Difference, Skip | None], None]:
     begun = (await client.kv.get(keys[0], count_only=True)).header.revision
     revision = await _check_copy(client, copy, keys, revision, begun)
-    async for change in compare_reads(_read_live(client, keys, begun), read(copy, keys, revision)):
-        live, old = change.before, change.after
-        if old is None:
-            continue
-        if old.lease or (live and live.lease):
-            yield change, Skip.LEASE
-        elif live and live.mod_revision > begun:
-            yield change, Skip.CONFLICT
-        else:
-            yield change, None
+    changes = compare_reads(_read_live(client, keys, begun), read(copy, keys, revision))
+    async for batch in put_differences(client, changes, begun, dry_run=dry_run):
+        yield batch
 
 
 async def _read_live(client: Client, keys: Range, begun: int) -> AsyncGenerator[KeyValue, None]:

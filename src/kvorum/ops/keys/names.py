@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import os
+
 from kvorum.errors import ConfigError
 from kvorum.golang.quote import UnquoteError, quote, to_bytes, unquote
 
@@ -23,3 +25,7 @@ def parse_key(text: str) -> bytes:
         return unquote(text.encode()) if text.startswith('"') else text.encode()
     except (UnquoteError, UnicodeEncodeError):
         raise ConfigError('a quoted key must be a string literal like "a\\x00b"') from None
+
+
+def common_prefix(*keys: bytes) -> bytes:
+    return os.path.commonprefix(keys) or b""  # noqa: RUF071 - keys, not paths

@@ -6,10 +6,7 @@ from kvorum.cli.kvorum.commands.keys.batch_report import BatchReport
 from kvorum.cli.kvorum.commands.keys.key_format import prefix_of
 from kvorum.cli.kvorum.runner import Operation
 from kvorum.errors import ConfigError
-from kvorum.ops.errors import OperationError
-from kvorum.ops.keys.batches import Skip
 from kvorum.ops.keys.copy_back import copy_back
-from kvorum.ops.output import pluralize
 
 
 async def roll_back_from_copy(operation: Operation) -> None:
@@ -31,9 +28,4 @@ async def roll_back_from_copy(operation: Operation) -> None:
                 operation.report_progress("only some keys are copied; run the same command again")
             raise
     report.finish()
-    if (failed := report.skips.total() - report.skips[Skip.LEASE]) and not operation.dry_run:
-        again = ". Another run overwrites what was written during this one"
-        raise OperationError(
-            f"{pluralize(failed, 'key')} could not be copied; see the lines with `skipped`"
-            + (again if report.skips[Skip.CONFLICT] else "")
-        )
+    report.require_all("copied")

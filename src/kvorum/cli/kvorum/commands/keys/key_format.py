@@ -4,8 +4,10 @@ from __future__ import annotations
 
 import base64
 import difflib
+import os
 from collections.abc import Iterator, Sequence
 
+from kvorum.cli.kvorum.runner import Operation
 from kvorum.cli.shared.cobra import Context
 from kvorum.errors import ConfigError
 from kvorum.golang.quote import quote, to_bytes
@@ -28,6 +30,14 @@ def prefix_of(call: Context) -> Range:
     if len(call.args) > 1:
         raise ConfigError("expected at most one prefix")
     return prefix_range(to_bytes(call.args[0]) if call.args else b"")
+
+
+def undo_command(operation: Operation, prefix: bytes, first: int, last: int) -> str:
+    """Return the rollback of what the revisions from `first` to `last` did to a prefix."""
+    key = os.fsdecode(prefix.partition(b"\0")[0])  # no argument can have that byte
+    flags = f"--to-revision={first - 1}", f"--from-revision={last}"
+    words = (*flags, "--", key) if key.startswith("-") else (key, *flags)
+    return operation.command_line("keys", "rollback", *words)
 
 
 def format_value(value: bytes) -> str:

@@ -7,7 +7,7 @@ from collections.abc import Iterable, Iterator
 from typing import Any, Final
 
 from kvorum.cli.kvorum.commands.keys.key_format import diff_lines
-from kvorum.cli.kvorum.runner import FORMS, OwnerT, connection_flags, report_progress
+from kvorum.cli.kvorum.runner import FORMS, OwnerT, client_flags, report_progress
 from kvorum.cli.shared.cobra import Context, flag
 from kvorum.cli.shared.pflag import BOOL, STRING
 from kvorum.cli.shared.stdio import escape
@@ -39,10 +39,8 @@ show_secrets_flag = flag(
 
 def connection_flags_with_yaml(owner: OwnerT) -> OwnerT:
     """Add `connection_flags`, with yaml as a further --output format."""
-    flags = vars(connection_flags(owner))["flags"]
-    flags[:] = [flag for flag in flags if flag.name != "output"]
     text = "output: text, json; with --kubernetes also yaml, for `kubectl apply`"
-    return flag("output", STRING, FORMS[0], text, choices=(*FORMS, "yaml"))(owner)
+    return flag("output", STRING, FORMS[0], text, choices=(*FORMS, "yaml"))(client_flags(owner))
 
 
 def wants_yaml(call: Context) -> bool:

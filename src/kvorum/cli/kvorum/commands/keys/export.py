@@ -1,0 +1,135 @@
+"""`kvorum keys export` and `import`: keys as a JSON file, for git or for another cluster."""
+
+from __future__ import annotations
+
+import os
+from contextlib import nullcontext
+
+from kvorum.cli.kvorum.commands.keys.batch_report import BatchReport
+from kvorum.cli.kvorum.commands.keys.key_format import prefix_of, undo_command
+from kvorum.cli.kvorum.runner import (
+    Operation,
+    client_flags,
+    connection_flags,
+    dry_run_flag,
+    run_operation,
+)
+from kvorum.cli.shared.cobra import Context, command, flag
+from kvorum.cli.shared.pflag import STRING
+from kvorum.cli.shared.stdio import escape, stdin, write
+from kvorum.errors import CompactedError, ConfigError
+from kvorum.ops.errors import OperationError
+from kvorum.ops.keys.export_file import FILE_BYTES_MAX, format_entry, parse_export
+from kvorum.ops.keys.import_keys import import_keys
+from kvorum.ops.keys.reader import read
+from kvorum.ops.keys.undo import Undo, add_undo
+from kvorum.ops.output import pluralize
+
+WRITE_BYTES = 1 << 16
+_LIMIT = f"{FILE_BYTES_MAX >> 20} MiB"
+
+
+@command(
+    "export",
+    "PREFIX",
+    "Print the keys with a prefix as JSON, for `kvorum keys import`",
+    """\
+The keys are those of one revision, sorted, one on each line. Only bytes that are not UTF-8 become
+Base64. Keys with a lease belong to a running client, and are left out. "" selects all keys.
+
+  kvorum keys export /config/ > config.json
+""",
+    args_count=1,
+)
+@client_flags
+@flag("output", STRING, "json", "output: json", choices=("json",))
+def export(call: Context) -> None:
+    run_operation(call, _export)
+
+
+async def _export(operation: Operation) -> None:
+    client, keys = operation.client, prefix_of(operation.call)
+    await operation.require_one_cluster()
+    revision = (await client.kv.get(keys[0], count_only=True)).header.revision
+    pending, count, leased_count, size_bytes = bytearray(b"["), 0, 0, 0
+    try:
+        async for kv in read(client, keys, revision):
+            if kv.lease:
+                leased_count += 1
+                continue
+            line = format_entry(kv.key, kv.value)
+            pending += b",\n" if count else b"\n"
+            pending += (line if line.isprintable() else escape(line)).encode()
+            count += 1
+            if len(pending) >= WRITE_BYTES:
+                write(bytes(pending))
+                size_bytes += len(pending)
+                pending.clear()
+    except CompactedError:
+        raise OperationError(
+            f"the export is incomplete, because revision {revision} was compacted; run it again"
+        ) from None
+    write(bytes(pending) + b"\n]\n")  # only now is it JSON, so that no part passes for the whole
+    left_out = f"; left out {pluralize(leased_count, 'key')} with a lease" if leased_count else ""
+    operation.report_progress(
+        f"exported {pluralize(count, 'key')} of revision {revision}{left_out}"
+    )
+    if size_bytes + len(pending) > FILE_BYTES_MAX:
+        operation.report_progress(f"warning: an import takes at most {_LIMIT}; use longer prefixes")
+
+
+@command(
+    "import",
+    "FILE",
+    "Write the keys of a file from `kvorum keys export`",
+    f"""\
+It creates and overwrites keys in batches, deletes none, and skips those that have a lease in the
+cluster. It checks the whole file first, which may have up to {_LIMIT}. - is standard input.
+
+  kvorum keys import config.json --dry-run
+""",
+    args_count=1,
+)
+@dry_run_flag
+@connection_flags
+def import_(call: Context) -> None:
+    run_operation(call, _import)
+
+
+async def _import(operation: Operation) -> None:
+    pairs = _read_file(operation.call.args[0])
+    await operation.require_one_cluster()
+    report = BatchReport(operation, "objects from a file are not adjusted for Kubernetes")
+    undos: list[Undo] = []
+
+    def commands() -> list[str]:
+        return [
+            undo_command(operation, one.prefix, one.first_revision, one.last_revision)
+            for one in undos
+        ]
+
+    try:
+        async for batch in import_keys(operation.client, pairs, dry_run=operation.dry_run):
+            if batch.revision:
+                add_undo(undos, batch)
+            report.add(batch)
+    except BaseException:
+        if undos:
+            lines = ["only some keys are imported. Run the same command again, or to undo:"]
+            operation.report_progress("\n  ".join(lines + commands()))
+        raise
+    report.finish(undo=commands())
+    report.require_all("imported")
+
+
+def _read_file(path: str) -> dict[bytes, bytes]:
+    name = "standard input" if path == "-" else path
+    try:
+        with nullcontext(stdin()) if path == "-" else open(path, "rb") as file:
+            is_too_large = path != "-" and os.fstat(file.fileno()).st_size > FILE_BYTES_MAX
+            content = b"" if is_too_large else file.read(FILE_BYTES_MAX + 1)
+    except OSError as error:
+        raise ConfigError(f"{name}: {(error.strerror or '').lower()}") from None
+    if is_too_large or len(content) > FILE_BYTES_MAX:
+        raise ConfigError(f"{name} is larger than {_LIMIT}; export several longer prefixes")
+    return parse_export(content, name)
