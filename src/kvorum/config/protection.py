@@ -35,9 +35,9 @@ class UnprotectedError(ConfigError):
 class Check(Enum):
     """What a port can check. The value matches the names of the settings that ask for it."""
 
-    CERTIFICATE = r"cert-auth|ca-file|trusted-ca"
-    REVOCATION = r"\bcrl\b"
-    NAME = r"allowed-(cn|hostname)"
+    CERTIFICATE = r"cert-?auth|ca-?file|trusted-?ca"
+    REVOCATION = r"crl"
+    NAME = r"allowed-?(cn|hostname)"
 
 
 class Demand(NamedTuple):

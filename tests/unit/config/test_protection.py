@@ -34,6 +34,9 @@ REFUSED = [
     # (file, flags and variables, the setting that the error names)
     (f"{HTTPS}{client()}client-cert-auth: true", "", 'key "client-cert-auth"'),
     (f"{HTTPS}{client()}Trusted_CA_File: ca", "", 'key "Trusted_CA_File"'),
+    (f"{HTTPS}{client()}clientCertAuth: true", "", 'key "clientCertAuth"'),
+    (HTTPS + client(CA, "crlFile: r"), "", "client-transport-security.crlFile"),
+    (PEER_HTTPS + peer(CA, "allowedCN: m"), "", "peer-transport-security.allowedCN"),
     (HTTPS + client("trusted-ca-flie: ca"), "", "client-transport-security.trusted-ca-flie"),
     (HTTPS + client("clientcertauth: true"), "", "client-transport-security.clientcertauth"),
     (HTTPS + client("ca-file: ca"), "", "client-transport-security.ca-file"),
