@@ -305,6 +305,25 @@ def test_member_joins_peers_that_only_encrypt(site: Site) -> None:
     site.assert_access(site.join([*words_of("add", PEERS_ONLY), *at])[0], PLAIN)
 
 
+@pytest.mark.parametrize("kind", ["stock3.5", extended("stock3.4"), extended("kvorum")])
+def test_peer_port_that_only_encrypts_is_not_taken_for_guarded(site: Site, kind: str) -> None:
+    url = f"https://{HOSTS['m1']}:2380"
+    urls = [f"--{name}={url}" for name in ("listen-peer-urls", "initial-advertise-peer-urls")]
+    flags = *urls, f"--initial-cluster=m1={url}", "--peer-auto-tls"
+    at = site.found(PLAIN, *flags, in_variables=["peer-auto-tls"], kind=kind)
+    done = kvorum("member", *words_of("add", PEERS_ONLY), *at, "--dry-run", "--", "--peer-auto-tls")
+    assert done.returncode == DONE, done.stderr
+
+
+def test_member_serves_no_other_machine_if_the_others_serve_none(site: Site) -> None:
+    words = ["member", *words_of("add", PEERS_ONLY), *site.found(PEERS_ONLY), "--dry-run"]
+    done = kvorum(*words, "--client-url=http://192.0.2.2:2379")
+    assert (done.returncode, "only on loopback" in done.stderr) == (REFUSED, True), done.stderr
+    own = [*site.pki.flags(site.member), *site.pki.flags(site.member, "peer-")]
+    done = kvorum(*words, "--client-url=https://192.0.2.2:2379", "--", *own)
+    assert done.returncode == DONE, done.stderr
+
+
 @pytest.mark.parametrize("kind", ["kvorum", extended("stock3.6")])
 @pytest.mark.parametrize("has_rule", [False, True])
 def test_doctor_warns_if_a_users_certificate_opens_the_peer_port(

@@ -55,7 +55,6 @@ class Sender:
         """The client's address, for the server log."""
         self.common_name: bytes | None = None
         """From the client's verified certificate; None without one."""
-        """Common name of the client's verified certificate, if any."""
         self.arrived_s = float("inf")
         """When the input that is being parsed was read, if the owner records that."""
         self.closing = False

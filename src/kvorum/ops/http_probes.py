@@ -23,9 +23,10 @@ from kvorum.tls.der import Cert
 TIMEOUT_S = 5.0
 BODY_BYTES_MAX = 16 * 1024 * 1024
 _GREETINGS = {
-    "h2": b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n",  # a port may serve gRPC only
     "http/1.1": b"GET /version HTTP/1.0\r\n\r\n",
+    "h2": b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n",
 }
+"""A client port may serve only gRPC. The peer port of stock 3.4 and 3.5 offers h2, but drops it."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -89,9 +90,16 @@ def admits_anonymous(url: str) -> bool | None:
 
     None means that it is unreachable. The server is not verified, because it is told nothing.
     """
+    for protocol in _GREETINGS:
+        if (responds := _responds_to_anonymous(url, protocol)) is not False:
+            return responds
+    return False
+
+
+def _responds_to_anonymous(url: str, protocol: str) -> bool | None:
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
     context.check_hostname, context.verify_mode = False, ssl.CERT_NONE
-    context.set_alpn_protocols(_GREETINGS)
+    context.set_alpn_protocols([protocol])
     is_reached = False
     try:
         parts = urlsplit(url)
@@ -99,7 +107,7 @@ def admits_anonymous(url: str) -> bool | None:
             is_reached = True
             with context.wrap_socket(plain, server_hostname=parts.hostname) as secure:
                 # In TLS 1.3, the client's handshake ends before the server can reject it.
-                secure.sendall(_GREETINGS[secure.selected_alpn_protocol() or "http/1.1"])
+                secure.sendall(_GREETINGS[protocol])
                 return bool(secure.recv(1))
     except (OSError, ValueError):
         return False if is_reached else None

@@ -43,6 +43,20 @@ def test_flags_that_leave_a_way_in_are_refused(flag, other, missing) -> None:
         access.check("m4", [*GUARDED, flag], Checks(print))
 
 
+@pytest.mark.parametrize(
+    ("advertised", "flags", "is_local"),
+    [
+        ("http://localhost:2379", [], True),
+        ("unix://socket:0", ["--listen-client-urls=http://[::1]:2379"], True),
+        ("http://localhost:2379", ["--listen-client-urls=http://0.0.0.0:2379"], False),
+        ("http://10.0.0.1:2379", [], False),
+    ],
+)
+async def test_members_that_serve_only_their_own_machine(advertised, flags, is_local) -> None:
+    member = MemberView(1, "m1", ("http://10.0.0.1:2380",), (advertised,), False)
+    assert (await probe_access([member], [["etcd", *flags]])).is_local == is_local
+
+
 def test_rule_for_peers_is_inherited_from_any_member_but_never_two() -> None:
     cn, host = "peer-cert-allowed-cn", "peer-cert-allowed-hostname"
 

@@ -42,8 +42,10 @@ class Port:
     def has_tls(self, flags: Flags) -> bool:
         """Return whether the flags of a member give this port no plain URL for other machines."""
         advertised = flags[self.advertise_flag].split(",")
-        listened = [url for name in self.listen_flags for url in flags.get(name, "").split(",")]
-        return _is_encrypted(advertised) and not any(map(_is_exposed, listened))
+        return _is_encrypted(advertised) and not any(map(_is_exposed, self.listen_urls(flags)))
+
+    def listen_urls(self, flags: Flags) -> list[str]:
+        return [url for name in self.listen_flags for url in flags.get(name, "").split(",") if url]
 
     def has_auto_tls(self, flags: Flags) -> bool:
         """Return whether it uses a self-signed certificate, with which etcd checks none."""
@@ -80,6 +82,8 @@ class Access:
     """Of each member."""
     has_member_host: bool
     """Every member is known to present a peer certificate that `MEMBERS_ONLY` accepts."""
+    is_local: bool = False
+    """No member is known to serve clients on other machines."""
 
     def check(self, name: str, args: Sequence[str], checks: Checks) -> None:
         """Compare the command line of the new member `name`, and say what cannot be compared.
@@ -88,8 +92,11 @@ class Access:
             RefusedError: it would be easier to enter.
         """
         flags = flags_of(args)
-        if gaps := {port: gap for port in self.guarded if (gap := [*self._missing(port, flags)])}:
-            evidence = " and ".join(self.guarded[port] for port in gaps)
+        guarded = dict(self.guarded)
+        if self.is_local and PEER in guarded and any(map(_is_remote, CLIENT.listen_urls(flags))):
+            guarded.setdefault(CLIENT, "they serve clients only on loopback")
+        if gaps := {port: gap for port in guarded if (gap := [*self._missing(port, flags)])}:
+            evidence = " and ".join(guarded[port] for port in gaps)
             missing = [flag for gap in gaps.values() for flag in gap]
             checks.refuse(
                 CHECK,
@@ -152,7 +159,10 @@ async def probe_access(
             guarded.setdefault(port, text)
     # With this flag, a member dials its peers with another certificate than it presents to us.
     has_other = any("peer-client-cert-file" in own for own in flags)
-    return Access(guarded, flags, all(names) and not has_other)
+    client_urls = [url for member in members for url in member.client_urls]
+    client_urls += [url for own in flags for url in CLIENT.listen_urls(own)]
+    is_local = not any(map(_is_remote, client_urls))
+    return Access(guarded, flags, all(names) and not has_other, is_local)
 
 
 def _find_guard(port: Port, member: MemberView, urls: Sequence[str]) -> str:
@@ -179,7 +189,12 @@ def _is_encrypted(urls: Sequence[str]) -> bool:
 
 def _is_exposed(url: str) -> bool:
     """Return whether other machines can reach a URL without TLS."""
-    if not url.startswith("http://"):
+    return url.startswith("http://") and _is_remote(url)
+
+
+def _is_remote(url: str) -> bool:
+    """Return whether other machines can reach a URL."""
+    if url.startswith("unix"):
         return False
     with suppress(ValueError):
         host = urlsplit(url).hostname or ""
