@@ -98,10 +98,13 @@ class Access:
         if gaps := {port: gap for port in guarded if (gap := [*self._missing(port, flags)])}:
             evidence = " and ".join(guarded[port] for port in gaps)
             missing = [flag for gap in gaps.values() for flag in gap]
+            advice = f"give it {', '.join(missing)}; the flags of `etcd` go after --"
+            if any(flag.endswith("trusted-ca-file") for flag in missing):
+                advice += ", and with a CA there, pass the key pairs and both ports' CAs too"
             checks.refuse(
                 CHECK,
                 f"{name} would be easier to enter than the others: {evidence}",
-                f"give it {', '.join(missing)}; the flags of `etcd` go after --",
+                advice,
                 "If it gets these settings in another way, or is meant to be open",
             )
         unseen = [
