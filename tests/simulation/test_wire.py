@@ -2,6 +2,7 @@
 
 import pytest
 
+from kvorum.client import ConnectionLostError
 from kvorum.client.calls import retry
 from kvorum.errors import TooManyRequestsError
 from kvorum.lease import Lessor
@@ -71,7 +72,12 @@ def test_lock_of_a_paused_program_passes_to_another(sim):
 
 @pytest.mark.slow
 def test_library_that_repeats_a_lost_write_fails_the_check(sim, monkeypatch):
-    monkeypatch.setattr(retry, "may_be_applied", lambda _: False)
+    is_retryable = retry.Retry._is_retryable
+    monkeypatch.setattr(
+        retry.Retry,
+        "_is_retryable",
+        lambda self, error: isinstance(error, ConnectionLostError) or is_retryable(self, error),
+    )
     Applications(sim, count=3)
     hosts = sim.client_hosts
     sim.network.impairments.append(Impairment(sim.machines, hosts, delay_s=0.1))

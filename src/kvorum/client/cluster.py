@@ -2,8 +2,13 @@
 
 from __future__ import annotations
 
+import asyncio
+import logging
+import weakref
 from collections.abc import Sequence
+from contextlib import suppress
 
+from kvorum.client.background import PerLoop, spawn, stop
 from kvorum.client.calls.call import DEFAULT, Service, Timeout
 from kvorum.client.calls.methods import (
     MEMBER_ADD,
@@ -12,6 +17,9 @@ from kvorum.client.calls.methods import (
     MEMBER_REMOVE,
     MEMBER_UPDATE,
 )
+from kvorum.client.calls.transport import Transport
+from kvorum.client.errors import ClientClosedError
+from kvorum.errors import KvorumError, WireError
 from kvorum.option import listed
 from kvorum.proto.rpc_pb2 import (
     MemberAddRequest,
@@ -25,6 +33,8 @@ from kvorum.proto.rpc_pb2 import (
     MemberUpdateRequest,
     MemberUpdateResponse,
 )
+
+_log = logging.getLogger("kvorum.client")
 
 
 class Cluster(Service):
@@ -112,3 +122,37 @@ class Cluster(Service):
         """
         request = MemberPromoteRequest(ID=member_id)
         return await self._call(MEMBER_PROMOTE, request, timeout_s)
+
+
+class AutoSync:
+    """Calls `Cluster.sync` at an interval, on each event loop from its first dial on."""
+
+    def __init__(self, transport: Transport, interval_s: float) -> None:
+        self._transport = weakref.ref(transport)
+        """Weak, so that the task does not keep a client alive that is never closed."""
+        self._interval_s = interval_s
+        self._tasks = PerLoop(set[asyncio.Task[None]])
+        self._is_closed = False
+        transport.channels.on_dial = self.start
+
+    def start(self) -> None:
+        if not self._is_closed and not (tasks := self._tasks.get()):
+            tasks.add(task := spawn(self._run(), "kvorum-sync", self._report))
+            task.add_done_callback(tasks.discard)
+
+    async def close(self) -> None:
+        self._is_closed = True
+        await stop(*self._tasks.get())
+
+    async def _run(self) -> None:
+        while True:
+            await asyncio.sleep(self._interval_s)
+            if self._is_closed or (transport := self._transport()) is None:
+                return
+            with suppress(KvorumError):  # keep the current endpoints
+                await Cluster(transport).sync()
+            del transport
+
+    def _report(self, error: WireError) -> None:
+        if not isinstance(error, ClientClosedError):
+            _log.warning("the endpoints are no longer refreshed: %s", error)

@@ -18,14 +18,16 @@ from kvorum.errors import (
     NoSpaceError,
     PermissionDeniedError,
     RequestError,
+    TransientError,
     UnavailableError,
 )
 from kvorum.facade.cache import AsyncCache
 from kvorum.facade.etcd import AsyncEtcd
 from kvorum.facade.lease import AsyncLease
 from kvorum.facade.lock import AsyncElection, AsyncHold, AsyncLock, LockTimeoutError
+from kvorum.facade.registration import AsyncRegistration
 from kvorum.facade.settings import Settings
-from kvorum.facade.sync import Cache, Election, Etcd, Hold, Lease, Lock, Watch
+from kvorum.facade.sync import Cache, Election, Etcd, Hold, Lease, Lock, Registration, Watch
 from kvorum.facade.transactions import Transactions
 from kvorum.facade.values import Entries, Entry, Event, TransactionResult
 from kvorum.facade.watch import AsyncWatch
@@ -37,6 +39,7 @@ __all__ = [
     "AsyncHold",
     "AsyncLease",
     "AsyncLock",
+    "AsyncRegistration",
     "AsyncWatch",
     "AuthFailedError",
     "Cache",
@@ -62,11 +65,13 @@ __all__ = [
     "LockTimeoutError",
     "NoSpaceError",
     "PermissionDeniedError",
+    "Registration",
     "RequestError",
     "Settings",
     "TlsOptions",
     "TransactionResult",
     "Transactions",
+    "TransientError",
     "UnavailableError",
     "Watch",
 ]

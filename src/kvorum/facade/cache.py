@@ -6,9 +6,12 @@ import asyncio
 from collections import deque
 from collections.abc import Callable, ItemsView, Iterator, Mapping, ValuesView
 
-from kvorum.client.background import spawn
+from kvorum.client.background import spawn, stop
 from kvorum.client.cache import Change, PrefixCache
 from kvorum.client.calls.call import DEFAULT, Timeout
+from kvorum.client.calls.retry import Deadline
+from kvorum.client.errors import ClientClosedError, DeadlineExceededError
+from kvorum.errors import TransientError
 from kvorum.facade.resource import Context, Resource, check_callback, log, notify
 from kvorum.facade.values import Data, Event, T
 from kvorum.proto.kv_pb2 import KeyValue
@@ -30,11 +33,14 @@ class AsyncCache(Resource, Mapping[T, T]):
         self._source = self._new_source()
         self._values: dict[bytes, T | None] = {}
         self._count = 0
-        self._error: UnicodeError | None = None
+        self._error: Exception | None = None
         check_callback(callback)
         self._callback = callback
         self._events: deque[Event[T]] = deque()
         self._delivery: asyncio.Task[None] | None = None
+        self._inherited: dict[bytes, T | None] | None = None
+        """In a forked child: the parent's contents, which are served until the keys are loaded."""
+        self._loading: asyncio.Task[None] | None = None
 
     def __getitem__(self, key: Data) -> T:
         if (value := self._contents().get(self._codec.encode(key))) is None:
@@ -45,8 +51,8 @@ class AsyncCache(Resource, Mapping[T, T]):
         return iter(self.snapshot())
 
     def __len__(self) -> int:
-        self._contents()
-        return self._count
+        contents = self._contents()
+        return self._count if contents is self._values else len(contents)
 
     def items(self) -> ItemsView[T, T]:
         return self.snapshot().items()
@@ -61,6 +67,16 @@ class AsyncCache(Resource, Mapping[T, T]):
 
     async def sync(self, *, timeout_s: Timeout = DEFAULT) -> None:
         """Wait until the cache reflects every write that completed before this call."""
+        if self._loading is not None:
+            client = self._context.client
+            deadline = Deadline(
+                client.transport.options.timeout_s if timeout_s is DEFAULT else timeout_s
+            )
+            _, pending = await asyncio.wait([self._loading], timeout=deadline.left_s())
+            if pending:
+                raise DeadlineExceededError(",".join(client.endpoints))
+            self._contents()  # raises if the load has failed
+            timeout_s = deadline.left_s()
         await self._source.sync(timeout_s=timeout_s)
 
     async def close(self) -> None:
@@ -73,21 +89,55 @@ class AsyncCache(Resource, Mapping[T, T]):
     async def _start(self) -> None:
         # An earlier start may have failed, and its clean-up closes its own source.
         self._source, self._values, self._count, self._error = self._new_source(), {}, 0, None
-        await self._source.start()
+        try:
+            await self._source.start()
+        except TransientError as error:
+            if self._inherited is None:
+                raise
+            log.warning(
+                "the cache of %r serves the parent process's copy until it can be loaded: %s",
+                self._prefix,
+                error,
+            )
+            self._loading = spawn(self._load_later(), "kvorum-cache", self._fail)
+        else:
+            self._inherited = None
+
+    async def _load_later(self) -> None:
+        backoff = self._context.client.transport.backoff()
+        await backoff.persist(f"loading the cache of {self._prefix!r}", self._source.start)
+        self._inherited = None
+
+    def _inherit(self, parent: AsyncCache[T]) -> None:
+        """Take the contents that a parent process's cache served at the fork, if it served any."""
+        if not parent._is_started or parent._has_ended or parent._error or parent._source._error:
+            return
+        contents = parent._values if parent._inherited is None else parent._inherited
+        self._inherited = {key: value for key, value in contents.items() if value is not None}
+
+    def _fail(self, error: Exception) -> None:
+        if not isinstance(error, ClientClosedError):
+            log.error("the cache of %r has stopped: %s", self._prefix, error)
+        self._error, self._inherited = error, None
 
     def _stop(self) -> asyncio.Task[None]:
         async def close(source: PrefixCache) -> None:
+            await stop(self._loading)
             await source.close()
             if source is self._source:
                 self._events.clear()
 
+        if self._loading is not None:
+            self._fail(ClientClosedError())
         self._events.clear()
         return self._context.client._cleanups.start(close(self._source))
 
     def _contents(self) -> dict[bytes, T | None]:
-        len(self._source)  # raises if the cache has not started, or has stopped
+        if (inherited := self._inherited) is not None:
+            return inherited
         if self._error is not None:
             raise self._error.with_traceback(None)
+        len(self._source)  # raises if the cache has not started, or has stopped
         return self._values
 
     def _apply(self, changes: list[Change]) -> None:
@@ -104,7 +154,7 @@ class AsyncCache(Resource, Mapping[T, T]):
         for key, value in update.items():
             if value is None:
                 del self._values[key]
-        self._count = len(self._values)
+        self._count, self._inherited = len(self._values), None
         if self._callback is None:
             return
         for change in changes:

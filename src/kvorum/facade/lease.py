@@ -6,6 +6,7 @@ import asyncio
 from typing import Any
 
 from kvorum.client import KeepAlive
+from kvorum.client.calls.process import check_process
 from kvorum.client.owned_lease import OwnedLease
 from kvorum.facade.resource import Context, Resource, log, wait_at_most
 
@@ -26,7 +27,10 @@ class AsyncLease(Resource):
     @property
     def is_alive(self) -> bool:
         """Whether the lease is still being renewed. Sends no request."""
-        return self._keep_alive is not None and self._keep_alive.is_alive
+        if self._keep_alive is None:
+            return False
+        check_process(self._process, "lease")
+        return self._keep_alive.is_alive
 
     async def remaining_ttl_s(self) -> int:
         """Ask the cluster for the remaining seconds: -1 if the lease has ended."""

@@ -27,8 +27,8 @@ class Context(Generic[T]):
     def __init__(self, client: Client, codec: Codec[T]) -> None:
         self.client = client
         self.codec = codec
-        self.resources: dict[int, Resource] = {}
-        """By `id`, because a cache is not hashable."""
+        self.resources: dict[int, Callable[[], Resource | None]] = {}
+        """References, weak for some watches. By `id`, because a cache is not hashable."""
         self.is_closed = False
         self._waits = PerLoop(set[asyncio.Timeout])
 
@@ -37,8 +37,9 @@ class Context(Generic[T]):
         self.is_closed, waits = True, self._waits.get()
         while waits:
             waits.pop().reschedule(0)
-        for resource in list(self.resources.values()):
-            resource._abandon()
+        for reference in list(self.resources.values()):
+            if (resource := reference()) is not None:
+                resource._abandon()
         await self.client.close()
 
     @asynccontextmanager
@@ -84,7 +85,7 @@ class Resource:
             if self._is_started:
                 return self
             self._process = process_key()
-            self._context.resources[id(self)] = self
+            self._context.resources[id(self)] = self._reference()
             try:
                 await self._start()
                 self._is_started = True
@@ -104,6 +105,10 @@ class Resource:
             return None
         self._has_ended = True
         return self._stop()
+
+    def _reference(self) -> Callable[[], Resource | None]:
+        """Return the client's reference, by which the resource lives on if its caller drops it."""
+        return lambda: self
 
     def _started(self, state: R | None) -> R:
         if state is None:
@@ -130,8 +135,13 @@ async def wait_at_most(wait: Callable[[], Awaitable[object]], timeout_s: float |
 
 
 def check_callback(callback: object) -> None:
-    if callback is not None and not callable(callback):
-        raise TypeError(f"callback must be callable, not {type(callback).__name__}")
+    if callback is not None:
+        check_function("callback", callback)
+
+
+def check_function(name: str, function: object) -> None:
+    if not callable(function):
+        raise TypeError(f"{name} must be callable, not {type(function).__name__}")
 
 
 async def notify(callback: Callable[[R], object], argument: R) -> None:

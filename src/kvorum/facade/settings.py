@@ -88,6 +88,8 @@ def read_environment(overrides: Settings) -> tuple[str, Settings]:
     def read(name: str) -> str | None:
         return os.environ.get(f"ETCDCTL_{name}") or None
 
+    if read("DISCOVERY_SRV") and not read("ENDPOINTS"):  # the default would be another cluster
+        raise ConfigError("ETCDCTL_DISCOVERY_SRV is not supported: set ETCDCTL_ENDPOINTS")
     user, password = read("USER"), read("PASSWORD")
     if user and password is None and ":" in user:
         user, _, password = user.partition(":")

@@ -3,11 +3,14 @@
 from __future__ import annotations
 
 import asyncio
+import weakref
 from collections.abc import Callable
+from contextlib import suppress
 from typing import Generic, Self
 
 from kvorum.client import Watcher
 from kvorum.client.background import spawn, stop
+from kvorum.client.calls.process import process_key
 from kvorum.facade.feeds import Feed
 from kvorum.facade.resource import Context, Resource, check_callback, log, notify, wait_at_most
 from kvorum.facade.values import Event, T
@@ -18,6 +21,7 @@ class AsyncWatch(Resource, Generic[T]):
 
     Iteration ends when the watch is cancelled. It raises if events are lost, most often
     `CompactedError`. With `initial`, it lists the keys again instead, and reports the difference.
+    A watch without a callback is cancelled when it is garbage collected.
     """
 
     def __init__(
@@ -73,11 +77,20 @@ class AsyncWatch(Resource, Generic[T]):
             self._delivery = spawn(self._deliver(self._callback), "kvorum-callback", self._fail)
 
     def _stop(self) -> asyncio.Task[None] | None:
-        self._events.clear()
-        if (recovery := self._feed.stop()) is None:
-            return None
-        recovery.cancel()
-        return self._context.client._cleanups.start(stop(recovery))
+        return _stop_feed(self._context, self._feed)
+
+    def _reference(self) -> Callable[[], Resource | None]:
+        if self._callback is not None:
+            return super()._reference()
+        context, feed, key, process = self._context, self._feed, id(self), self._process
+        loop = asyncio.get_running_loop()
+
+        def on_collected(_: object) -> None:  # in any thread
+            if process == process_key() and context.resources.pop(key, None) is not None:
+                with suppress(RuntimeError):  # the loop is closed
+                    loop.call_soon_threadsafe(_stop_feed, context, feed)
+
+        return weakref.ref(self, on_collected)
 
     async def _fill(self, timeout_s: float | None) -> None:
         """Wait for events, for a caller that takes them from `_events`."""
@@ -115,3 +128,11 @@ class AsyncWatch(Resource, Generic[T]):
             self._error = error
             self._feed.stop()
             log.error("watch of %r has ended: %s", self._feed.keys[0], error)
+
+
+def _stop_feed(context: Context[T], feed: Feed[T]) -> asyncio.Task[None] | None:
+    feed.events.clear()
+    if (recovery := feed.stop()) is None:
+        return None
+    recovery.cancel()
+    return context.client._cleanups.start(stop(recovery))

@@ -62,7 +62,9 @@ class Responses:
         sim, call, error_kind = self._sim, visit.call, refusals.kind_of(error)
         kind = answers.entry_kind(call)
         is_internal = errors.status_of(error) == errors.Code.INTERNAL
-        if kind and not (is_internal or getattr(error_kind, "maybe_done", False)):
+        # A client must doubt some rejections, but those of Kvorum change nothing.
+        is_uncertain = issubclass(error_kind, errors.UnavailableError) and error_kind.maybe_done
+        if kind and not (is_internal or is_uncertain):
             self._oracle.fate(kind, call.request).failed += 1
             self._oracle.check_count(kind, call.request)
         self._require(refusals.is_explained(sim, visit, error), "wrong error", call, f": {error}")

@@ -13,10 +13,9 @@ from collections.abc import Iterator
 from typing import TYPE_CHECKING, Any
 
 from kvorum.client import Client
-from kvorum.client.calls.classify import may_be_applied
 from kvorum.client.errors import CRASHED, ClusterRestoredError
 from kvorum.client.options import ClientOptions, WatchLimits
-from kvorum.errors import CompactedError, WireError
+from kvorum.errors import CompactedError, NoSpaceError, WireError
 from tests.simulation.checks.holders import Holders
 from tests.simulation.situations import situation
 from tests.simulation.world.kernel import Process
@@ -166,7 +165,7 @@ class Application:
         try:
             revision = (await self.client.kv.put(key, value)).header.revision
         except WireError as error:
-            if may_be_applied(error):
+            if error.maybe_done and not isinstance(error, NoSpaceError):  # only stock applies those
                 self._kernel.reach(UNKNOWN_WRITE)
             else:
                 self._group.refused.add(value)

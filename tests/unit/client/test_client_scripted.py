@@ -142,8 +142,10 @@ class Operation:
             return DeadlineExceededError if fault == STALL else ConnectionLostError
         if status_of(fault) is Code.DEADLINE_EXCEEDED:
             return DeadlineExceededError
-        is_bare = isinstance(fault, StatusError) and fault.status is Code.UNAVAILABLE
-        return ConnectionLostError if is_bare else type(fault)
+        if not isinstance(fault, StatusError):
+            return type(fault)
+        by_meaning = {UNCERTAIN: ConnectionLostError, TRANSIENT: errors.TransientStatusError}
+        return by_meaning.get(meaning(fault, step), StatusError)
 
 
 async def list_pages(scene: Scene) -> None:

@@ -12,7 +12,9 @@ import kvorum.client
 import kvorum.errors
 from kvorum import client
 from kvorum.client import Client, ConnectionFailedError, DeadlineExceededError
-from kvorum.errors import Code, KvorumError
+from kvorum.client.calls.classify import is_transient
+from kvorum.client.calls.status import wire_error
+from kvorum.errors import Code, KvorumError, RequestError, StatusError, TransientError
 from tests.cases import for_each
 from tests.servers import free_port
 
@@ -40,6 +42,39 @@ def test_error_survives_pickle_and_copy(name: str) -> None:
     assert state(copy.deepcopy(error)) == state(error)
     for protocol in range(pickle.HIGHEST_PROTOCOL + 1):
         assert state(pickle.loads(pickle.dumps(error, protocol))) == state(error)
+
+
+@for_each("status", sorted(kvorum.errors._BY_STATUS))
+def test_error_that_streams_outlast_is_a_transient_error(status: tuple[Code, str]) -> None:
+    error = wire_error(*status, "a:1")
+    assert isinstance(error, TransientError) or not is_transient(error)
+
+
+@pytest.mark.parametrize(
+    ("code", "text", "may_pass", "maybe_done"),
+    [
+        (Code.RESOURCE_EXHAUSTED, "etcdserver: mvcc: database space exceeded", True, True),
+        (Code.DATA_LOSS, "etcdserver: corrupt cluster", True, False),
+        (Code.UNKNOWN, "etcdserver: too many requests", True, False),
+        (Code.CANCELLED, "etcdserver: request canceled", True, True),
+        (Code.UNKNOWN, "raft proposal dropped", True, True),
+        (Code.RESOURCE_EXHAUSTED, "grpc: received message larger than max (9 vs. 8)", False, True),
+        (Code.PERMISSION_DENIED, "etcdserver: permission denied", False, False),
+        (Code.NOT_FOUND, "etcdserver: requested lease not found", False, False),
+    ],
+)
+def test_rejection_tells_whether_it_may_pass_or_be_applied(code, text, may_pass, maybe_done):
+    error = wire_error(code, text, "a:1")
+    assert isinstance(error, RequestError)
+    assert (isinstance(error, TransientError), error.maybe_done) == (may_pass, maybe_done)
+
+
+async def test_write_may_be_done_if_closed_in_flight_but_not_if_too_large_to_send() -> None:
+    assert client.ClientClosedError().maybe_done
+    async with Client(f"127.0.0.1:{free_port()}") as unconnected:
+        with pytest.raises(StatusError, match="larger than max") as caught:
+            await unconnected.kv.put(b"k", bytes(3 << 20))
+    assert not caught.value.maybe_done
 
 
 async def test_request_timeout_is_a_timeout_error() -> None:

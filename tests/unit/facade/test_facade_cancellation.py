@@ -35,6 +35,12 @@ async def use_facade(etcd: AsyncEtcd) -> None:
         await etcd.put("a", "1", lease=lease, guard=hold)
 
 
+async def serve(etcd: AsyncEtcd) -> None:
+    async with etcd.register("me", "1", ttl_s=600):
+        await etcd.election("boss", "me", ttl_s=600).run(lambda hold: hold.proclaim("I"))
+        assert await etcd.get("me") == "1"
+
+
 async def leave_to_close(etcd: AsyncEtcd) -> None:
     await etcd.put("a", "1", lease=await etcd.lease(600))
     await etcd.watch("a", callback=id)
@@ -56,7 +62,7 @@ async def use_sessions(client: Client) -> None:
 
 
 @pytest.mark.parametrize("how", ["repeatedly", *slow("once", "late")])
-@pytest.mark.parametrize("use", [use_facade, leave_to_close, wait_for_a_lock, use_sessions])
+@pytest.mark.parametrize("use", [use_facade, serve, leave_to_close, wait_for_a_lock, use_sessions])
 async def test_cancelled_block_of_a_client_leaves_nothing(etcd, endpoint, use, how, caplog) -> None:
     async def program() -> None:
         async with owner:
@@ -82,7 +88,7 @@ async def client(etcd: Etcd, endpoint: str) -> AsyncIterator[AsyncEtcd]:
         yield client
 
 
-@pytest.mark.parametrize("use", [use_facade, use_sessions])
+@pytest.mark.parametrize("use", [use_facade, serve, use_sessions])
 async def test_cancelled_blocks_end_while_their_client_stays_open(etcd, client, use) -> None:
     before, owner = leases(etcd), client.client if use is use_sessions else client
     for number in count(1):

@@ -34,6 +34,7 @@ from kvorum.errors import (
     RequestCanceledError,
     StatusError,
     TooManyRequestsError,
+    TransientStatusError,
     UnavailableError,
     UnhealthyClusterError,
     UserEmptyError,
@@ -99,8 +100,8 @@ def is_transient(error: WireError) -> bool:
     return kind_of(error) in _RESUMABLE
 
 
-def may_be_applied(error: WireError) -> bool:
-    """Return whether a write that failed with `error` may have been applied, or still may be."""
-    if isinstance(error, UnavailableError):
-        return error.maybe_done
-    return isinstance(error, StatusError) or error.code is Code.CANCELLED
+def mark_transient(error: WireError) -> WireError:
+    """Return a member's error, as a `TransientError` if it is a status that may pass."""
+    if isinstance(error, StatusError) and kind_of(error) in (*_RESUMABLE, Kind.OLD_REVISION):
+        return TransientStatusError(error.status, error.message)
+    return error

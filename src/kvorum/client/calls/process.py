@@ -16,6 +16,12 @@ def process_key() -> int:
     return _forks_count << 32 | os.getpid()
 
 
+def check_process(owner: int, what: str) -> None:
+    """Raise RuntimeError in a child of the process `owner`, where nothing updates its objects."""
+    if owner != process_key():
+        raise RuntimeError(f"this {what} belongs to the parent process")
+
+
 def leave_inherited_wait() -> None:
     """Keep a forked child from continuing a wait of its parent, whose sockets it shares.
 

@@ -10,7 +10,7 @@ from numbers import Real
 from time import monotonic
 from typing import TypeVar
 
-from kvorum.client.calls.classify import Kind, is_transient, kind_of, may_be_applied
+from kvorum.client.calls.classify import Kind, is_transient, kind_of
 from kvorum.client.calls.endpoint import Endpoint, EndpointRing
 from kvorum.client.calls.token import TokenSource
 from kvorum.client.errors import (
@@ -201,7 +201,7 @@ class Retry:
             await asyncio.sleep(delay_s)
             return None
         await asyncio.sleep(left_s)
-        if self._leader_wait is not None and not may_be_applied(error):
+        if self._leader_wait is not None and not error.maybe_done:
             return LeaderDeadlineError(endpoint.text)
         if isinstance(error, ConnectionFailedError):
             return ConnectDeadlineError(error)
@@ -218,7 +218,7 @@ class Retry:
                 return False
             self._old_revision_count += 1
             return self._old_revision_count < OLD_REVISION_ATTEMPTS_MAX
-        if may_be_applied(error) and not self._is_read:
+        if error.maybe_done and not self._is_read:
             return False
         if kind is Kind.LOST:
             self._lost_count += 1

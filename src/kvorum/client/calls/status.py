@@ -115,9 +115,13 @@ def wire_error(code: Code, text: str, endpoint: str) -> WireError:
     if code is Code.DEADLINE_EXCEEDED:
         return DeadlineExceededError(endpoint)  # whichever side noticed first
     error = from_wire(code, text)
-    if code is Code.UNAVAILABLE and isinstance(error, StatusError):
+    if not isinstance(error, StatusError):
+        return error
+    if code is Code.UNAVAILABLE:
         return ConnectionLostError(text, endpoint)  # from a proxy, or a member that is stopping
-    return error
+    from kvorum.client.calls.classify import mark_transient  # noqa: PLC0415 - slow to import
+
+    return mark_transient(error)
 
 
 def describe_loss(error: Exception | None) -> str:

@@ -80,6 +80,7 @@ class Transport:
     """Executes the RPCs of all of a client's services."""
 
     __slots__ = (
+        "__weakref__",
         "_channels",
         "_may_seek_leader",
         "_on_failure",
@@ -340,6 +341,7 @@ class Transport:
             "trying to send message larger than max "
             f"({size_bytes} vs. {self.options.send_bytes_max})",
         )
+        error.maybe_done = False
         self._report_failure(method, endpoint, error)
         raise error
 

@@ -1,0 +1,72 @@
+"""A service with a registration, a candidacy and a cache: `client_service.py NAME ENDPOINTS`.
+
+The name `blocking` uses `Etcd`, and any other `AsyncEtcd`. It publishes what it sees under
+`status/`, and exits if it could write as the leader after a later leader has.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import sys
+import threading
+import time
+from contextlib import suppress
+from typing import Any
+
+from kvorum import AsyncEtcd, Etcd, TransientError
+from kvorum.facade import recovery
+
+NAME, ENDPOINTS = sys.argv[1:]
+TTL_S = 2
+STEP_S = 0.1
+recovery.PAUSE_S_MAX = 1.0  # the disturbances follow each other at once
+
+
+def write_as_leader(etcd: Any, hold: Any, flags: Any) -> Any:
+    """Succeeds if a later leader has written. Only the guard stops a deposed one."""
+    t, token = etcd.transactions, f"{hold.token:020}"
+    writes = [t.put("token", token), t.put("leader", flags.get("flags/probe", ""))]
+    return etcd.transaction([t.value("token") > token], [], writes, guard=hold)
+
+
+def publish(etcd: Any, registration: Any, flags: Any) -> Any:
+    return etcd.put(f"status/{NAME}", f"{flags.get('flags/probe')} {registration.is_registered}")
+
+
+def serve_blocking() -> None:
+    def lead(hold: Any) -> None:
+        while not write_as_leader(etcd, hold, flags):
+            time.sleep(STEP_S)
+        sys.exit("a deposed leader has written")
+
+    def report() -> None:
+        while True:
+            with suppress(TransientError):
+                publish(etcd, registration, flags)
+            time.sleep(STEP_S)
+
+    etcd = Etcd(ENDPOINTS)
+    registration, flags = etcd.register(f"services/{NAME}", NAME, ttl_s=TTL_S), etcd.cache("flags/")
+    threading.Thread(target=report, daemon=True).start()
+    etcd.election("election", NAME, ttl_s=TTL_S).run(lead)
+
+
+async def serve() -> None:
+    async def lead(hold: Any) -> None:
+        while not await write_as_leader(etcd, hold, flags):  # noqa: ASYNC110
+            await asyncio.sleep(STEP_S)
+        sys.exit("a deposed leader has written")
+
+    async def report() -> None:
+        while True:
+            with suppress(TransientError):
+                await publish(etcd, registration, flags)
+            await asyncio.sleep(STEP_S)
+
+    etcd = AsyncEtcd(ENDPOINTS)
+    registration = await etcd.register(f"services/{NAME}", NAME, ttl_s=TTL_S)
+    flags = await etcd.cache("flags/")
+    await asyncio.gather(etcd.election("election", NAME, ttl_s=TTL_S).run(lead), report())
+
+
+serve_blocking() if NAME == "blocking" else asyncio.run(serve())

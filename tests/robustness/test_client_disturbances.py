@@ -1,0 +1,190 @@
+"""A registration, a leader and a cache come back by themselves after each disturbance.
+
+Two rival services run, one on `Etcd` and one on `AsyncEtcd`. The cases share them and the cluster.
+"""
+
+from __future__ import annotations
+
+import shutil
+import signal
+import subprocess
+import sys
+import uuid
+from collections.abc import Callable, Iterator
+from contextlib import ExitStack, contextmanager, suppress
+from functools import partial
+from pathlib import Path
+
+import pytest
+
+from kvorum import Etcd, LeaseNotFoundError, TransientError
+from kvorum.errors import CorruptClusterError, NoSpaceError
+from kvorum.proto.rpc_pb2 import CORRUPT, NOSPACE, AlarmRequest
+from tests.cluster import Cluster, is_kvorum, start_cluster
+from tests.robustness.calls import Calls
+from tests.stock import require_stock
+from tests.waiting import wait_until
+
+NAMES = ("blocking", "async")
+SERVICE = Path(__file__).with_name("client_service.py")
+FLAGS = ["--unsafe-no-fsync", "--heartbeat-interval=50", "--election-timeout=500"]
+
+
+class Scene:
+    def __init__(self, cluster: Cluster, etcd: Etcd) -> None:
+        self.cluster, self.etcd = cluster, etcd
+        self.services: dict[str, subprocess.Popen[bytes]] = {}
+        self.empty_backup = self.back_up()
+
+    def start(self, name: str, stack: ExitStack) -> None:
+        command = [sys.executable, SERVICE, name, ",".join(self.cluster.endpoints)]
+        with (self.cluster.folder / f"{name}.log").open("ab") as log:
+            self.services[name] = stack.enter_context(subprocess.Popen(command, stderr=log))
+        stack.callback(self.services[name].kill)
+
+    def log(self, name: str) -> str:
+        return (self.cluster.folder / f"{name}.log").read_text()
+
+    def run(self, program: str, *arguments: object) -> None:
+        kind, folder = self.cluster.kinds[0], Path(sys.executable).parent
+        if not is_kvorum(kind):
+            folder = Path(require_stock(kind.removeprefix("stock")).etcd).parent
+        subprocess.run([folder / program, *map(str, arguments)], check=True, capture_output=True)
+
+    def back_up(self) -> Path:
+        path = self.cluster.folder / f"{uuid.uuid4()}.db"
+        self.run("etcdctl", f"--endpoints={self.cluster.endpoints[0]}", "snapshot", "save", path)
+        return path
+
+    def send(self, number: signal.Signals, *names: str) -> None:
+        for name in names or NAMES:
+            self.services[name].send_signal(number)
+
+    @contextmanager
+    def until_logged(self, *texts: str) -> Iterator[None]:
+        """After the block, wait until each service has logged the texts anew."""
+        starts = {name: len(self.log(name)) for name in NAMES}
+        yield
+        self.wait(lambda: all(text in self.log(n)[starts[n] :] for n in NAMES for text in texts))
+
+    def wait(self, condition: Callable[[], object]) -> None:
+        def is_met() -> object:
+            for name, process in self.services.items():
+                assert process.poll() is None, self.log(name)
+            with suppress(TransientError):
+                return condition()
+            return False
+
+        wait_until(is_met, lambda: "\n".join(map(self.log, NAMES)))
+
+    def wait_until_all_is_back(self) -> None:
+        probe = str(uuid.uuid4())
+        self.wait(lambda: self.etcd.put("flags/probe", probe))
+        expected = {"leader": probe} | {f"services/{name}": name for name in NAMES}
+        expected |= {f"status/{name}": f"{probe} True" for name in NAMES}
+        self.wait(lambda: expected.items() <= self.etcd.get_prefix("").items())
+        self.wait(lambda: set(self.etcd.get_prefix("election/").values()) == set(NAMES))
+
+
+def lose_quorum(scene: Scene) -> None:
+    with scene.until_logged("registered again: its lease has ended", "campaigns again"):
+        scene.cluster.kill(0)
+        scene.cluster.kill(1)
+    scene.cluster.start(0, 1)
+
+
+def restart_all(scene: Scene) -> None:
+    for index in range(3):
+        scene.cluster.kill(index)
+    scene.cluster.start()
+
+
+def revoke_leases(scene: Scene) -> None:
+    for lease in scene.etcd.call(lambda client: client.leases.list()).leases:
+        with suppress(LeaseNotFoundError):
+            scene.etcd.call(lambda client, lease=lease: client.leases.revoke(lease.ID))
+
+
+def raise_alarm(alarm: int, text: str, scene: Scene) -> None:
+    member_id = scene.cluster.status(0).header.member_id
+    request = partial(AlarmRequest, memberID=member_id, alarm=alarm)
+    with Calls(scene.cluster.targets[0]) as calls:
+        with scene.until_logged(f"registered again: {text}", f"campaigns again: {text}"):
+            scene.send(signal.SIGSTOP)  # or they would have new leases before the alarm
+            revoke_leases(scene)
+            calls.alarm_call(request(action=AlarmRequest.ACTIVATE), timeout=30)
+            scene.send(signal.SIGCONT)
+        calls.alarm_call(request(action=AlarmRequest.DEACTIVATE), timeout=30)
+
+
+def delete_keys(scene: Scene) -> None:
+    scene.etcd.delete_prefix("services/")
+    scene.etcd.delete_prefix("election/")
+
+
+def restore(scene: Scene, backup: Path, *flags: str) -> None:
+    cluster = scene.cluster
+    for index in range(3):
+        cluster.kill(index)
+    for member in cluster.members:
+        shutil.rmtree(member.data_dir)
+        scene.run(
+            *("etcdutl", "snapshot", "restore", backup, *flags),
+            *(f"--name={member.name}", f"--data-dir={member.data_dir}"),
+            f"--initial-cluster={cluster.initial_cluster}",
+            f"--initial-advertise-peer-urls={member.peer_url}",
+        )
+    cluster.start()
+
+
+def restore_earlier_leases(scene: Scene) -> None:
+    backup = scene.back_up()
+    revoke_leases(scene)
+    scene.wait_until_all_is_back()
+    restore(scene, backup, "--bump-revision=1000000", "--mark-compacted")
+
+
+def pause_each_leader(scene: Scene) -> None:
+    for _ in NAMES:
+        token = scene.etcd.get("token")
+        name = wait_until(lambda: scene.etcd.leader("election"))
+        scene.send(signal.SIGSTOP, name)
+        scene.wait(lambda token=token: scene.etcd.get("token") > token)
+        scene.wait(lambda name=name: scene.etcd.get(f"services/{name}") is None)
+        scene.send(signal.SIGCONT, name)
+        scene.wait_until_all_is_back()
+
+
+DISTURBANCES = {
+    "lost quorum": lose_quorum,
+    "restart of all members": restart_all,
+    "NOSPACE": partial(raise_alarm, NOSPACE, NoSpaceError.text),
+    "CORRUPT": partial(raise_alarm, CORRUPT, CorruptClusterError.text),
+    "revoked leases": revoke_leases,
+    "deleted keys": delete_keys,
+    "restore of earlier leases": restore_earlier_leases,
+    "paused process": pause_each_leader,
+}
+EXTENDED = {"restore to an empty store": lambda scene: restore(scene, scene.empty_backup)}
+
+
+@pytest.fixture(
+    scope="module", params=["kvorum", pytest.param("stock3.6", marks=pytest.mark.extended)]
+)
+def scene(request: pytest.FixtureRequest) -> Iterator[Scene]:
+    with ExitStack() as stack:
+        cluster = stack.enter_context(start_cluster([request.param] * 3, flags=FLAGS))
+        scene = Scene(cluster, stack.enter_context(Etcd(cluster.endpoints, timeout_s=10)))
+        for name in NAMES:
+            scene.start(name, stack)
+        scene.wait_until_all_is_back()
+        yield scene
+
+
+@pytest.mark.parametrize(
+    "name", [*DISTURBANCES, *(pytest.param(name, marks=pytest.mark.extended) for name in EXTENDED)]
+)
+def test_service_comes_back_by_itself(scene: Scene, name: str) -> None:
+    (DISTURBANCES | EXTENDED)[name](scene)
+    scene.cluster.wait_healthy()
+    scene.wait_until_all_is_back()
