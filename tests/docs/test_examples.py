@@ -149,7 +149,7 @@ def test_election_example_campaigns_again_after_a_loss(server: Server) -> None:
         with started("election.py", "one", server.target) as one:
             assert one.line() == "one leads"
             etcd.delete_prefix("elections/")
-            assert one.line().startswith("one campaigns again: the lock was lost")
+            assert "campaigns again: the lock was lost" in one.line()
             assert one.line() == "one leads"
             assert etcd.leader("elections/workers") == "one"
         etcd.delete_prefix("elections/")

@@ -20,10 +20,13 @@ INTERNALS = sorted((ROOT / "docs" / "internals").glob("*.md"))
 @pytest.mark.slow
 def test_the_programs_of_the_readme_and_the_embedding_page_run(tmp_path: Path) -> None:
     text = "".join((ROOT / page).read_text() for page in ("README.md", "docs/embedding.md"))
-    client, embedding = re.findall(r"```python\n(.*?)```", text, re.DOTALL)
+    client, test, embedding = re.findall(r"```python\n(.*?)```", text, re.DOTALL)
     with start_server() as server:
         assert output_of(client, tmp_path, ETCDCTL_ENDPOINTS=server.client_url) == "hello\n"
     assert output_of(embedding, tmp_path) == "hello\n"
+    (tmp_path / "test_readme.py").write_text(test)
+    done = run_python("-m", "pytest", "--basetemp=tmp", "test_readme.py", cwd=tmp_path)
+    assert "1 passed" in done.stdout, done.stdout
 
 
 def output_of(program: str, tmp_path: Path, **variables: str) -> str:

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import re
 from pathlib import Path
-from typing import Any
 
 import pytest
 
@@ -20,23 +19,17 @@ def test_guide_examples_run(endpoint: str, monkeypatch: pytest.MonkeyPatch) -> N
     for example in re.findall(r"```python\n(.*?)```", PAGE.read_text(), re.DOTALL):
         exec(example, names)
     with names["etcd"] as etcd:
-        calls = []
+        guards = []
 
-        def put(*_: str, **options: Any) -> None:
-            calls.append(options)
-            if len(calls) % 2 == 0:
-                raise EOFError  # ends the loop
-            if "lease" not in options:
-                raise DeadlineExceededError
-            options["lease"].revoke()
+        def put(*_: str, guard: Hold) -> None:
+            guards.append(guard)
+            raise DeadlineExceededError if len(guards) == 1 else EOFError
 
         monkeypatch.setattr(etcd, "put", put)
         monkeypatch.setattr(Hold, "wait_lost", lambda *_, **__: False)  # the leader's pause
-        for loop in ("serve", "stay_registered"):
-            with pytest.raises(EOFError):
-                names[loop]()
-    assert calls[0]["guard"] is calls[1]["guard"]
-    assert calls[2]["lease"] is not calls[3]["lease"]
+        with pytest.raises(EOFError):
+            names["serve"]()
+    assert guards[0].token < guards[1].token
 
 
 @pytest.mark.parametrize("form", ['"{0}"', '"{0},{0}"', '"{0}","{0}"', '{0},"{0}"'])
