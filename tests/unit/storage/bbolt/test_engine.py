@@ -93,6 +93,26 @@ def test_pinned_view_holds_only_its_own_pages(tmp_path):
         assert engine.size_bytes == size
 
 
+def test_reads_keep_their_commit_until_a_refresh(tmp_path):
+    with closing(Engine(create(tmp_path / "db", 4096), fsync=False)) as engine:
+        rows = dict(forge.rows_of(50, 400))
+        commit(engine, rows)
+        for number in range(3):
+            batch = Batch()
+            batch.rows[KEY.index].update(dict.fromkeys(rows, bytes([number]) * 400))
+            engine.write(batch)
+            assert contents_of(engine) == {b"key": rows}
+
+
+def test_first_commit_keeps_the_stored_freelist_of_the_commit_before(tmp_path):
+    """Stock reads it after a power loss during that commit."""
+    data = forge.build({b"key": forge.rows_of(50)})
+    forge.add_freelist(data, [])
+    with closing(Engine(forge.write(tmp_path, data))) as engine:
+        commit(engine, {b"a": b"1"})
+    assert contents_in(engine.path, forge.meta_of(data)) == {b"key": dict(forge.rows_of(50))}
+
+
 @for_each("value_bytes", [100, 1950, 2100, 4000, 6060, 10_150, 16_500])
 def test_appends_and_scattered_deletes_leave_full_pages(tmp_path, value_bytes):
     keys = [row_key(revision) for revision in range(600)]
