@@ -2,8 +2,11 @@
 
 from __future__ import annotations
 
+import asyncio
 import json
 import shlex
+import signal
+import subprocess
 from random import Random
 
 import pytest
@@ -12,10 +15,10 @@ from kvorum.client import Client
 from kvorum.ops.keys.batches import Skip
 from kvorum.ops.keys.export_file import FILE_BYTES_MAX
 from kvorum.ops.keys.import_keys import import_keys
-from kvorum.ops.keys.undo import add_undo
 from kvorum.proto.auth_pb2 import Permission
 from tests.cluster import start_member
-from tests.runbook.ops_cli import DONE, FAILED, WRONG_USE, answer_of, kvorum
+from tests.programs import start_program
+from tests.runbook.ops_cli import DONE, FAILED, KVORUM, WRONG_USE, answer_of, kvorum
 from tests.seeds import seeds
 
 EVERYTHING = b"\0", b"\0"
@@ -82,27 +85,51 @@ async def test_import_spares_leases_and_other_keys_and_its_undo_restores_all(cli
     assert (told["created"], told["changed"], len(told["skipped"])) == (249, 1, 1)
     assert await contents(client) == before | {key.encode(): b"new" for key in pairs}
     for command in told["undo"]:
+        undo = asyncio.create_task(asyncio.to_thread(answer_of, *shlex.split(command)[1:]))
+        while not undo.done():
+            await client.kv.put(b"/k-busy", b"")
+        await undo
+    assert await contents(client) == before | {b"/k-busy": b""}
+
+
+async def test_undo_restores_more_than_fits_into_one_transaction(client, tmp_path):
+    pairs = {f"/{number}": "small" for number in range(5)}
+    for key in pairs:
+        await client.kv.put(key.encode(), bytes(300_000))
+    before = await contents(client)
+    told = answer_of("keys", "import", file_with(tmp_path / "file", pairs), at(client))
+    for command in told["undo"]:
         answer_of(*shlex.split(command)[1:])
     assert await contents(client) == before
 
 
-async def test_concurrent_writes_survive_an_import_and_its_undo(client):
-    pairs, undos, skipped = {b"%03d" % number: b"file" for number in range(300)}, [], []
+@pytest.mark.parametrize("client", ["kvorum"], indirect=True)
+async def test_interrupted_import_prints_an_undo_for_all_that_it_wrote(client, tmp_path):
+    # The output of its first batch overfills the pipe, so it cannot end before the signal.
+    file = file_with(tmp_path / "file", {f"/{number:010000}": "" for number in range(200)})
+    words = "keys", "import", file, at(client)
+    with start_program(*KVORUM, *words, stderr=subprocess.PIPE, text=True) as process:
+        process.stderr.readline()
+        process.terminate()
+        _, told, commands = process.stderr.read().partition("or to undo:\n")
+        assert (process.wait(), bool(told)) == (-signal.SIGINT, True)
+    assert 0 < len(await contents(client)) < 200
+    for command in commands.splitlines():
+        answer_of(*shlex.split(command)[1:])
+    assert await contents(client) == {}
+
+
+async def test_concurrent_writes_survive_an_import(client):
+    pairs, skipped = {b"%03d" % number: b"file" for number in range(300)}, []
     await client.kv.put(b"298", b"old")
     async for batch in import_keys(client, pairs, dry_run=False):
         if batch.skip:
             skipped.append((batch.changes[0].key, batch.skip))
             continue
-        add_undo(undos, batch)
         if batch.changes[0].key == b"000":
             await client.kv.delete(b"298")
-            foreign = (await client.kv.put(b"299", b"other")).header.revision
+            await client.kv.put(b"299", b"other")
     assert skipped == [(b"298", Skip.CONFLICT), (b"299", Skip.CONFLICT)]
-    assert (undos[0].last_revision, undos[1].first_revision, len(undos)) == (
-        foreign - 2,
-        foreign + 1,
-        2,
-    )
     del pairs[b"298"]
     assert await contents(client) == pairs | {b"299": b"other"}
 
@@ -129,9 +156,9 @@ async def test_bad_file_changes_nothing_and_a_denied_key_fails_the_import(client
         await client.auth.user_add(name, "secret")
         await client.auth.user_grant_role(name, name)
     await client.auth.enable()
-    words = "keys", "import", file_with(file, {"/a": "", "/z": ""}), at(client), "--user=app:secret"
-    done = kvorum(*words)
-    assert (done.returncode, done.stdout.startswith("1 created, 0 changed, 1 skipped")) == (
+    pairs = dict.fromkeys(("/-unreadable", "/a", "/unreadable", "/z"), "")
+    done = kvorum("keys", "import", file_with(file, pairs), at(client), "--user=app:secret")
+    assert (done.returncode, done.stdout.startswith("1 created, 0 changed, 3 skipped")) == (
         FAILED,
         True,
     )

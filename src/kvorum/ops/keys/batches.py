@@ -75,7 +75,8 @@ async def group_changes(
             yield Batch([change], skip=skip)
             continue
         assert change.after is not None
-        more_bytes = guarded_size(change.after)
+        # The old values count too, since an undo writes them in one transaction.
+        more_bytes = max(guarded_size(kv) for kv in (change.before, change.after) if kv is not None)
         if changes and (len(changes) == OPS_MAX or size_bytes + more_bytes > BATCH_BYTES_MAX):
             yield Batch(changes)
             changes, size_bytes = [], 0

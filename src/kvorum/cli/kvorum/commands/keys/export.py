@@ -3,8 +3,10 @@
 from __future__ import annotations
 
 import os
+import signal
 from contextlib import nullcontext
 
+from kvorum.cli import die_of
 from kvorum.cli.kvorum.commands.keys.batch_report import BatchReport
 from kvorum.cli.kvorum.commands.keys.key_format import prefix_of, undo_command
 from kvorum.cli.kvorum.runner import (
@@ -15,14 +17,15 @@ from kvorum.cli.kvorum.runner import (
     run_operation,
 )
 from kvorum.cli.shared.cobra import Context, command, flag
+from kvorum.cli.shared.interrupts import interrupt_event
 from kvorum.cli.shared.pflag import STRING
 from kvorum.cli.shared.stdio import escape, stdin, write
 from kvorum.errors import CompactedError, ConfigError
 from kvorum.ops.errors import OperationError
 from kvorum.ops.keys.export_file import FILE_BYTES_MAX, format_entry, parse_export
 from kvorum.ops.keys.import_keys import import_keys
+from kvorum.ops.keys.names import common_prefix
 from kvorum.ops.keys.reader import read
-from kvorum.ops.keys.undo import Undo, add_undo
 from kvorum.ops.output import pluralize
 
 WRITE_BYTES = 1 << 16
@@ -100,25 +103,25 @@ async def _import(operation: Operation) -> None:
     pairs = _read_file(operation.call.args[0])
     await operation.require_one_cluster()
     report = BatchReport(operation, "objects from a file are not adjusted for Kubernetes")
-    undos: list[Undo] = []
-
-    def commands() -> list[str]:
-        return [
-            undo_command(operation, one.prefix, one.first_revision, one.last_revision)
-            for one in undos
-        ]
-
+    # One for each batch: a rollback of more keys fails if any other key of its prefix is written.
+    undos: list[str] = []
     try:
-        async for batch in import_keys(operation.client, pairs, dry_run=operation.dry_run):
-            if batch.revision:
-                add_undo(undos, batch)
-            report.add(batch)
-    except BaseException:
+        # A signal waits for the batch in flight, so that the undo covers it.
+        async with interrupt_event() as stop:
+            batches = import_keys(operation.client, pairs, dry_run=operation.dry_run, stop=stop)
+            async for batch in batches:
+                if batch.revision:
+                    prefix = common_prefix(batch.changes[0].key, batch.changes[-1].key)
+                    undos.append(undo_command(operation, prefix, batch.revision))
+                report.add(batch)
+    except BaseException as error:
         if undos:
             lines = ["only some keys are imported. Run the same command again, or to undo:"]
-            operation.report_progress("\n  ".join(lines + commands()))
+            operation.report_progress("\n  ".join(lines + undos))
+        if isinstance(error, InterruptedError):
+            die_of(signal.SIGINT)  # so that a shell's loop over files ends too
         raise
-    report.finish(undo=commands())
+    report.finish(undo=undos)
     report.require_all("imported")
 
 

@@ -32,10 +32,10 @@ def prefix_of(call: Context) -> Range:
     return prefix_range(to_bytes(call.args[0]) if call.args else b"")
 
 
-def undo_command(operation: Operation, prefix: bytes, first: int, last: int) -> str:
-    """Return the rollback of what the revisions from `first` to `last` did to a prefix."""
+def undo_command(operation: Operation, prefix: bytes, revision: int) -> str:
+    """Return the rollback of what a revision did to a prefix."""
     key = os.fsdecode(prefix.partition(b"\0")[0])  # no argument can have that byte
-    flags = f"--to-revision={first - 1}", f"--from-revision={last}"
+    flags = f"--to-revision={revision - 1}", f"--from-revision={revision}"
     words = (*flags, "--", key) if key.startswith("-") else (key, *flags)
     return operation.command_line("keys", "rollback", *words)
 
