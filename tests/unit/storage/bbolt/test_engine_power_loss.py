@@ -73,6 +73,8 @@ class Disk:
     def _fdatasync(self):
         if next(self.fsyncs) != self.skipped_fsync:
             self._durable, self._dirty = self._image(self._dirty, self._size), []
+        else:  # so that a mutation fails for its pages, and not for the file's size
+            self._durable = self._image([], self._size)
 
     def _image(self, sectors, size):
         image = self._durable.ljust(size, b"\0")
