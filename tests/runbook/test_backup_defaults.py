@@ -42,8 +42,6 @@ def test_backup_after_an_encrypted_one_needs_a_recipient_or_the_opt_out(member, 
     (plain := tmp_path / "plain").mkdir()
     assert back_up(member, store, "--dry-run").returncode == REFUSED
     assert back_up(member, plain, f"--secondary-store={store}").returncode == REFUSED
-    with start_server() as other:  # as after a restore
-        assert back_up(other, store).returncode == REFUSED
     with backup_service(str(store), f"--endpoints={member.target}", log=tmp_path / "log") as one:
         assert one.wait(DEADLINE_S) == REFUSED
     assert "--allow-unencrypted" in (tmp_path / "log").read_text()
@@ -61,6 +59,16 @@ def test_backup_after_an_encrypted_one_needs_a_recipient_or_the_opt_out(member, 
 
     assert back_up(member, store, "--allow-unencrypted").returncode == DONE
     assert back_up(member, store).returncode == DONE
+
+
+def test_new_cluster_is_refused_while_any_cluster_of_the_store_encrypts(member, store):
+    recipient = f"--age-recipient={x25519.Identity.generate().to_public()}"
+    assert back_up(member, store, recipient).returncode == DONE
+    with start_server() as plain, start_server() as restored:
+        assert back_up(plain, store).returncode == REFUSED
+        assert back_up(plain, store, "--allow-unencrypted").returncode == DONE
+        assert back_up(plain, store).returncode == DONE
+        assert back_up(restored, store).returncode == REFUSED
 
 
 def test_keep_bounds_the_store_of_a_cluster_that_rewrites_all_keys(member, store):

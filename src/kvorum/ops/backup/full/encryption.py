@@ -21,19 +21,22 @@ class UnencryptedError(RefusedError):
 def require_unencrypted(catalogs: Sequence[Catalog], cluster_id: str) -> None:
     """Raise UnencryptedError unless the cluster's last backup in each store is in plain text.
 
-    A cluster that is new to the stores may have been restored from them, so any backup counts then.
-    So does one without a usable manifest, which may be of any cluster.
+    A cluster that is new to the stores may have been restored from any other, so all count then.
     """
-    is_known = any(one.cluster_id == cluster_id for catalog in catalogs for one in catalog.backups)
+    known = {backup.cluster_id for catalog in catalogs for backup in catalog.backups}
     for catalog in catalogs:
-        own = (one for one in catalog.backups if one.cluster_id == cluster_id or not is_known)
-        snapshots = [(backup.directory, backup.file) for backup in own]
-        for entry in catalog.unusable:
-            files = catalog.files[entry.directory]
-            snapshots += [(entry.directory, file) for file in files if file.startswith(FULL)]
-        if snapshots:
-            directory, file = max(snapshots, key=lambda one: (sequence_number(one[0]), one))
+        for cluster in sorted(known & {cluster_id} or known or {cluster_id}):
+            directory, file = _last_snapshot(catalog, cluster)
             if file.endswith(ENCRYPTED):
                 raise UnencryptedError(f"the last backup, {directory}, is encrypted")
-        elif catalog.read_error and not is_known:
-            raise UnencryptedError(f"the last backup may be encrypted: {catalog.read_error}")
+            if catalog.read_error and not (file or known):
+                raise UnencryptedError(f"the last backup may be encrypted: {catalog.read_error}")
+
+
+def _last_snapshot(catalog: Catalog, cluster_id: str) -> tuple[str, str]:
+    """Return its directory and file. One without a usable manifest may be of any cluster."""
+    found = [(one.directory, one.file) for one in catalog.backups if one.cluster_id == cluster_id]
+    for entry in catalog.unusable:
+        files = catalog.files[entry.directory]
+        found += [(entry.directory, file) for file in files if file.startswith(FULL)]
+    return max(found, key=lambda one: (sequence_number(one[0]), one), default=("", ""))
