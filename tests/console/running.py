@@ -74,10 +74,10 @@ class Console:
         self.largest_bytes = max(self.largest_bytes, len(reply.body))
         return reply
 
-    def post(self, name: str, **arguments: object) -> Reply:
+    def post(self, name: str, /, **arguments: object) -> Reply:
         return self.request(f"/api/{name}", json.dumps(arguments).encode())
 
-    def call(self, name: str, **arguments: object) -> dict[str, Any]:
+    def call(self, name: str, /, **arguments: object) -> dict[str, Any]:
         """The last document of a request that must succeed."""
         last = self.post(name, **arguments).lines[-1]
         assert "error" not in last, last

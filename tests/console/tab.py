@@ -18,6 +18,7 @@ axe = pytest.importorskip("axe_playwright_python.sync_playwright", reason="run `
 expect = playwright.expect
 
 DEADLINE_MS = 60_000
+DISMISS_UNDOS = "document.querySelectorAll('.undo .bar > :last-child').forEach((b) => b.click())"
 CHROMIUM = Path(__file__).with_name("chromium.py")
 
 
@@ -108,6 +109,7 @@ def shared_tab() -> Iterator[Tab]:
 def tab(shared_tab: Tab) -> Iterator[Tab]:
     yield shared_tab
     shared_tab.page.keyboard.press("Escape")
+    shared_tab.page.evaluate(DISMISS_UNDOS)
     shared_tab.page.evaluate("location.hash = 'backups'")  # which has no tree
     problems, shared_tab.problems[:] = list(shared_tab.problems), []
     assert not problems

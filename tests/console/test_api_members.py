@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import json
 import sys
 from contextlib import closing, suppress
@@ -10,9 +11,11 @@ from pathlib import Path
 import pytest
 
 from kvorum import Etcd
+from kvorum.client import Client
 from kvorum.errors import NoSpaceError
+from kvorum.ops import cluster_status
 from kvorum.ops.keys.replay_cost import BYTES_MAX
-from tests.cluster import start_member
+from tests.cluster import start_cluster, start_member
 from tests.console.running import start_console
 from tests.console.tunnel import Tunnel
 
@@ -45,7 +48,8 @@ def test_every_read_works_on_a_full_old_member_without_a_transaction() -> None:
         assert console.call("status")["alarms"] == ["NOSPACE"]
         revision = console.call("delete-preview", prefix="/full/")["revision"]
         assert member.metric(TRANSACTIONS) == 0
-        assert b"etcdctl del" in console.post("delete", prefix="/full/", revision=revision).body
+        refusal = console.post("delete", prefix="/full/", revision=revision).body.decode()
+        assert f"`etcdctl del /full/ --prefix --endpoints={member.target}`" in refusal
 
 
 def test_request_that_names_a_cluster_reaches_no_other(tmp_path: Path) -> None:
@@ -71,6 +75,27 @@ def test_request_that_names_a_cluster_reaches_no_other(tmp_path: Path) -> None:
                 assert both.post("delete", **seen).error == (409, "cluster")
         assert console.call("value", key="/a", cluster=other)["text"] == "of a script"
         assert console.call("space", cluster=other, reuse=True)["usage"]["keys"] == 1
+
+
+@pytest.mark.extended
+def test_member_that_dies_during_a_poll_is_unreachable_in_its_result(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    read_alarms = cluster_status._read_alarms
+
+    async def kill_and_read(client: Client, view: cluster_status.ClusterView, url: str) -> object:
+        await asyncio.to_thread(cluster.kill, 1)
+        return await read_alarms(client, view, url)
+
+    with (
+        start_cluster(["stock3.6"] * 2) as cluster,
+        Etcd(cluster.endpoints[:1], timeout_s=60) as etcd,
+    ):
+        cluster.move_leader(0)
+        monkeypatch.setattr(cluster_status, "_read_alarms", kill_and_read)
+        view = etcd.call(cluster_status.fetch_cluster_status)
+    assert not view.has_quorum
+    assert [member.status is None for member in view.members] == [False, True]
 
 
 @pytest.mark.extended

@@ -21,6 +21,7 @@ from kvorum.proto.rpc_pb2 import NOSPACE, AlarmRequest
 from tests.cluster import Cluster, start_cluster
 from tests.console.conftest import MARKUP, Site
 from tests.console.running import DEADLINE_S, Console, start_console
+from tests.console.shell import run_commands
 from tests.console.tab import Tab, audit, expect, shared_tab, tab
 from tests.robustness.calls import Calls
 from tests.runbook.ops_cli import kvorum
@@ -87,7 +88,7 @@ def test_space_leads_from_the_file_to_the_keys_with_one_scan(
     site.etcd.put(largest, "replaced")
     site.etcd.put(largest, "v" * 5000)
     site.root.call("space")
-    site.etcd.put("/registry/pods/shop/later", "")
+    site.etcd.put("/space/newer", "")
     tab.open(site.root, "space")
     tab.sees(".progress", "Measured less than a minute ago")
     tab.sees(".largest a", largest)
@@ -96,7 +97,9 @@ def test_space_leads_from_the_file_to_the_keys_with_one_scan(
     expect(warning).to_have_count(int(kind == "stock"))
     tab.click("Measure history")
     tab.sees(".explained", re.compile(r"History\d.*Overhead\d"))
-    tab.sees("tr", re.compile(rf"^/space/15 kB{len(largest) + len('replaced')} B"))
+    tab.sees("tr", re.compile(rf"^/space/25\.1 kB{len(largest) + len('replaced')} B"))
+    site.etcd.put("/registry/pods/shop/later", "")
+    run_commands(tab.page.locator(".explained code").inner_text() + " --dry-run")
     tab.page.clock.fast_forward("03:00")
     tab.sees(".progress", "Measured 3 minutes ago")
     assert has_no_markup(tab)
@@ -123,7 +126,7 @@ def test_space_leads_from_the_file_to_the_keys_with_one_scan(
     tab.sees(".trail h2", "<b>bold</")
     tab.sees(".treemap", "b><script>")
     assert has_no_markup(tab)
-    site.etcd.delete(largest)
+    site.etcd.delete_prefix("/space/")
     site.etcd.delete("/registry/pods/shop/later")
 
 
@@ -135,8 +138,8 @@ def test_backups_shows_what_is_not_covered_the_gap_and_the_command(
     newest = site.root.call("backups")["backups"][-1]
     tab.open(site.root, "backups")
     uncovered = revision - newest["revision"]
-    tab.sees(".verdict", re.compile(rf"point is from .* ago; {uncovered:,} revisions are not"))
-    tab.sees(".ticks", f"{newest['time'][:19].replace('T', ' ')}revision {newest['revision']}")
+    tab.sees(".verdict", re.compile(rf"point is from .* ago; {uncovered:,} newer revisions are"))
+    tab.sees(".ticks", f"{newest['time'][:23].replace('T', ' ')}revision {newest['revision']}")
     tab.sees(".legend", re.compile(rf"Gaps: {site.gap}.{site.gap + 1}Not backed up: "))
     tab.sees(".explained", "The backups of one history")
     tab.type("Revision or time", str(site.gap))
@@ -144,7 +147,7 @@ def test_backups_shows_what_is_not_covered_the_gap_and_the_command(
     tab.sees(".alert", str(site.gap))
     site.etcd.put("/uncovered", "")
     tab.page.clock.fast_forward(15_000)
-    tab.sees(".verdict", f"{uncovered + 1:,} revisions are not backed up")
+    tab.sees(".verdict", f"{uncovered + 1:,} newer revisions are not backed up")
     expect(tab.page.get_by_role("textbox")).to_have_value(str(site.gap))
     tab.page.get_by_role("slider").press("Home")
     tab.sees(".command", "--to-revision=1 ")
@@ -215,7 +218,7 @@ def check_foreign_stores(tab: Tab, console: Console, foreign: Path, store: Path)
 def check_own_backup(tab: Tab, cluster: Cluster, flags: list[str], store: Path) -> None:
     assert kvorum("backup", "--once", *flags).returncode == 0
     tab.page.clock.fast_forward(15_000)
-    tab.sees(".verdict.ok", re.compile("^Protected.*every revision is backed up.Restorable"))
+    tab.sees(".verdict.ok", re.compile("^Protected.*the latest revision is backed up.Restorable"))
     check_refusal(tab, store)
     path = max(store.glob("*/manifest.json"))
     [snapshot] = path.parent.glob("full.db*")
@@ -228,7 +231,7 @@ def check_own_backup(tab: Tab, cluster: Cluster, flags: list[str], store: Path) 
     with Etcd(cluster.endpoints, timeout_s=60) as etcd:
         etcd.put("/after", "the backup")
     tab.page.clock.fast_forward(15_000)
-    tab.sees(".verdict.warning", re.compile("are behind.*2 hours ago; 1 revision is not backed up"))
+    tab.sees(".verdict.warning", re.compile("are behind.*2 hours ago; 1 newer revision is not"))
 
 
 def check_refusal(tab: Tab, store: Path) -> None:
@@ -247,6 +250,8 @@ def check_lost_members(tab: Tab, console: Console, cluster: Cluster) -> None:
         calls.alarm_call(AlarmRequest(action=AlarmRequest.ACTIVATE, **alarm), timeout=DEADLINE_S)
         tab.page.clock.fast_forward(5000)
         tab.sees("#health", "Alarm: NOSPACE")
+        tab.open(console, "cluster")
+        tab.sees(".alert code", f"--auto-disalarm --endpoints={cluster.endpoints[0]}")
         calls.alarm_call(AlarmRequest(action=AlarmRequest.DEACTIVATE, **alarm), timeout=DEADLINE_S)
     cluster.kill(2)
     tab.open(console, "keys")
@@ -260,7 +265,7 @@ def check_lost_members(tab: Tab, console: Console, cluster: Cluster) -> None:
     tab.open(console, "backups")
     tab.page.clock.fast_forward(5000)
     tab.sees("#health", "No quorum")
-    tab.sees(".verdict", re.compile("^Protection is unknown.* ago.*Not backed upunknown"))
+    tab.sees(".verdict", re.compile("^Protection is unknown.* ago.*Newer than the backupsunknown"))
     tab.open(console, "cluster")
     tab.sees(".summary", re.compile(r"1 of 3 reachable.*at least \d+Alarmsunknown"))
     tab.sees("tr", re.compile("^m3.*unreachable(unknown){6}$"))
@@ -279,10 +284,18 @@ def check_idle_connections_and_silence(tab: Tab, console: Console) -> None:
     tab.page.route("**/api/status", lambda _: None)  # never answered
     with tab.page.expect_request("**/api/status"):
         tab.page.clock.fast_forward(5000)
-    tab.page.clock.fast_forward(15_000)
+    tab.page.clock.fast_forward(10_000)
+    tab.sees("#health", "No answer yet")
+    tab.page.route("**/api/session", lambda _: None)
+    with tab.page.expect_request("**/api/status"):
+        tab.set_hidden(False)  # which polls at once
+    with tab.page.expect_request("**/api/session"):
+        tab.page.clock.fast_forward(10_000)
+    tab.page.clock.fast_forward(5000)
     tab.sees("#health", "Console offline")
     tab.sees("#outdated", "This page may be outdated")
     tab.page.unroute("**/api/status")
+    tab.page.unroute("**/api/session")
     tab.open(console, "cluster")
     tab.sees("#health", "No quorum")
 

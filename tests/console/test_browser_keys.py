@@ -198,8 +198,8 @@ def test_open_value_follows_its_key_and_its_history_says_who_changed_what(
     is_stock = request.node.callspec.params["site"] == "stock"
     expect(tab.page.locator(".empty", has_text="delays writes")).to_have_count(int(is_stock))
     tab.click("Look for earlier versions", "link")
-    changes = ["spec.replicas: 1 → 22026-01-02 10:00:00 UTC by kubectl"]
-    changes.append("apps/v1 Deployment2026-01-01 10:00:00 UTC by helm")
+    changes = ["spec.replicas: 1 → 22026-01-02T10:00:00Z by kubectl"]
+    changes.append("apps/v1 Deployment2026-01-01T10:00:00Z by helm")
     tab.lists(".versions td:nth-child(2)", ["deleted", *changes])
     write(3, "helm")
     tab.click("Show the new versions")
@@ -285,7 +285,7 @@ def test_prefix_is_a_table_and_its_deletion_is_typed_and_undone(
     tab.open(site.root, "keys", prefix=prefix)
     tab.lists(".total", ["123 keys"])
     tab.sees(".children tr", "a/2 keys")
-    row = rf"bheld4 Brevision {put.header.revision}lease {lease:x} · \d+ min"
+    row = rf"bheld4 Brevision {put.header.revision}lease {lease:016x} · \d+ min"
     tab.sees(".children tr", re.compile(row))
     fits_a_phone(tab, ".children .lease", ".pager a", ".finders button")
     for link, shown in (("Next", names[48:98]), ("Next", names[98:]), ("Previous", names[48:98])):
@@ -365,7 +365,7 @@ def test_search_can_be_cancelled_and_leases_count_down(site: Site, tab: Tab) -> 
     lease = site.etcd.call(lambda client: client.leases.grant(1800)).ID
     site.etcd.call(lambda client: client.kv.put(b"/leased", b"", lease=lease))
     tab.click("Leases", "link")
-    tab.sees("tr", re.compile(rf"{lease:x}2\d min \d+ s30 min 0 s/leased"))
+    tab.sees("tr", re.compile(rf"{lease:016x}2\d min \d+ s30 min 0 s/leased"))
     tab.lists(".links [aria-current]", ["Leases"])
 
 
@@ -396,7 +396,7 @@ def test_value_follows_through_outages_and_either_survivor_serves_stale_reads(ta
             cluster.kill(killed)
             if killed:
                 tab.click("Refresh")
-                tab.sees(".tree .alert", re.compile("No quorum|No member"))
+                tab.sees(".tree .alert", re.compile("No quorum|No endpoint"))
             tab.lists(".live", ["not updating"])
             tab.click("Show possibly stale data")
             tab.lists(".live, .value", ["possibly stale", f"round {killed}"])
@@ -428,7 +428,7 @@ def test_history_of_a_secret_says_that_hidden_data_changed_and_offers_no_restore
         site.etcd.put(key, json.dumps(SECRET | {"data": {"password": password}}))
     tab.open(site.root, "keys", key=key, tab="history")
     tab.sees(".empty", "Only hidden data differs.")
-    tab.sees(".note", "undelete --kubernetes")
+    tab.sees(".note", "the flag --kubernetes")
     tab.lists(".versions button", [])
     site.etcd.delete(key)
 

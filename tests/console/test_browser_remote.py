@@ -91,7 +91,7 @@ def test_page_accepts_another_cluster_at_its_endpoint_only_by_a_reload(
         begin_deletion(tab, console)
         tunnel.lead_to(production.client_port)
         tab.click("Delete 1 key")
-        tab.sees("dialog .alert", "This is another cluster")
+        tab.sees("dialog .alert", "Another cluster, or another history")
         tab.set_hidden(False)  # which polls at once
         tab.sees("#outdated", "now leads to another cluster")
         tab.page.reload()

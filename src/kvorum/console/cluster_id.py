@@ -9,7 +9,9 @@ from contextvars import ContextVar
 
 from kvorum.client.calls.call import DEFAULT, Timeout
 from kvorum.client.kv import KV
-from kvorum.errors import KvorumError
+from kvorum.console.attempts import UnknownOutcomeError
+from kvorum.errors import KvorumError, NoSpaceError, WireError
+from kvorum.ops.keys.rollback import is_too_large
 from kvorum.proto.rpc_pb2 import RangeRequest, RangeResponse, TxnRequest, TxnResponse
 
 shown_cluster: ContextVar[str] = ContextVar("shown_cluster", default="")
@@ -32,7 +34,10 @@ def require_shown(cluster_id: int) -> None:
 
 
 class CheckedKV(KV):
-    """Checks the ID in each read's response, and directly before each write."""
+    """Checks the ID in each read's response, and directly before each write.
+
+    A write that may have been applied raises UnknownOutcomeError, which no failed read does.
+    """
 
     __slots__ = ()
 
@@ -45,4 +50,11 @@ class CheckedKV(KV):
         if shown_cluster.get():
             # No transaction can compare the ID. Whoever may compare a key may also read it.
             await self.get(request.compare[0].key, count_only=True)
-        return await super().commit(request, timeout_s=timeout_s)
+        try:
+            return await super().commit(request, timeout_s=timeout_s)
+        except NoSpaceError:  # the write is no longer under way, so the keys tell
+            raise
+        except WireError as error:
+            if error.maybe_done and not is_too_large(error):
+                raise UnknownOutcomeError(error) from error
+            raise

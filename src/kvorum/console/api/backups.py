@@ -55,6 +55,8 @@ async def catalog(call: Call) -> Documents:
     document, lineages = catalog_document(found), group_lineages(found.backups)
     for row, backup in zip(document["backups"], found.backups, strict=True):
         row["is_listed"] = backup.is_listed
+    for row, entry in zip(document["unusable"], found.unusable, strict=True):
+        row["is_unreadable"] = entry.is_unreadable
     for row, lineage in zip(document["lineages"], lineages, strict=True):
         # Below this revision, the segments of unlisted chains may close what looks like a gap.
         ends = (later.revision for one, later in pairwise(lineage.backups) if not one.is_listed)
@@ -69,7 +71,14 @@ async def catalog(call: Call) -> Documents:
             "times": _times(lineage, max(2, TIMES_MAX // len(lineages))),
         }
     lists = {name: document[name][-BACKUPS_MAX:] for name in ("backups", "lineages", "unusable")}
-    report = {"store": url, **document, **lists}
+    report = {
+        "store": url,
+        "store_flag": shlex.quote(f"--store={url}"),
+        "read_error": found.read_error,
+        "omitted": {name: len(document[name]) - len(rows) for name, rows in lists.items()},
+        **document,
+        **lists,
+    }
     yield report
     if not wants_coverage:
         return
@@ -111,7 +120,7 @@ async def _coverage(client: Client, lineages: list[Lineage]) -> Document:
 
 async def restore_command(call: Call) -> Documents:
     """Return the command that restores `point`: a revision, a time, `latest` or nothing."""
-    point, lineage = call.text("point").strip(), call.text("lineage")
+    point, lineage = call.text("point").strip().removesuffix("UTC").rstrip(), call.text("lineage")
     point = "" if point.lower() == "latest" else point
     revision = int(point) if point.isdecimal() and len(point) < 20 else None
     time_ms = parse_time(point) if point and revision is None else None

@@ -13,6 +13,7 @@ import {
   fill,
   h,
   load,
+  noSpaceAdvice,
   note,
   number,
   patch,
@@ -80,7 +81,7 @@ function summary({ id, revision, has_quorum, healthy, voters, leader, alarms, me
       ),
       // Without a quorum, the members that we cannot reach may know more.
       Leader: leader ?? known(id, () => (reached < members.length ? "none reachable" : "none")),
-      Revision: known(revision, () => `${has_quorum ? "" : "at least "}${number(revision)}`),
+      Revision: known(revision, () => `${has_quorum ? "" : "at least "}${revision}`),
       Alarms: known(alarms, () => alarms.join(", ") || "none"),
       "Cluster ID": known(id, () => h("span.mono", id)),
     }),
@@ -88,7 +89,7 @@ function summary({ id, revision, has_quorum, healthy, voters, leader, alarms, me
 }
 
 function overview(status) {
-  const { has_quorum, not_checked, members, samples } = status;
+  const { has_quorum, not_checked, members, samples, alarms } = status;
   const problems = ownProblems(status);
   const quota = Math.min(...members.map((member) => member.reported_quota || Infinity));
   const hasQuota = quota < Infinity;
@@ -98,6 +99,7 @@ function overview(status) {
       { hidden: !problems.length },
       problems.length && h("strong", has_quorum ? "The cluster needs attention" : "No quorum"),
       problems.map((text) => h("p", text)),
+      alarms?.includes("NOSPACE") && h("p", prose(noSpaceAdvice())),
     ),
     h(
       "div.notice",

@@ -1,6 +1,6 @@
 // The pane of one key, and its history with a diff.
 
-import { restoreKey, undoNotice } from "./edit.js";
+import { restoreKey } from "./edit.js";
 import { diff, heading, replayWarning } from "./parts.js";
 import { follow, mayWrite, read } from "./reads.js";
 import {
@@ -16,6 +16,7 @@ import {
   loaded,
   note,
   number,
+  prose,
   size,
   table,
   tabs,
@@ -23,7 +24,7 @@ import {
 import { valuePane } from "./value.js";
 
 export function keyPane(params, signal) {
-  const { key, tab = "value", deleted } = params;
+  const { key, tab = "value" } = params;
   const links = {
     value: ["Value", href("keys", { key })],
     history: ["History", href("keys", { key, tab: "history" })],
@@ -31,13 +32,13 @@ export function keyPane(params, signal) {
   const status = h("span.live", { role: "status" });
   return [
     h("div.bar", heading(key, true), status, copyButton(location.href, "Copy link")),
-    deleted && undoNotice({ key }, deleted, signal),
     tabs("Key", links, tab),
     tab === "history" ? loaded(() => history(params, signal)) : valuePane(params, status, signal),
   ];
 }
 
-async function history({ key, until = 0 }, signal) {
+/** `after` is the version that was chosen on a page of newer ones. */
+async function history({ key, until = 0, after }, signal) {
   const [found, isWritable] = await Promise.all([
     read("history", { key, until }, signal),
     mayWrite({ key }, signal),
@@ -57,7 +58,15 @@ async function history({ key, until = 0 }, signal) {
     found.is_compacted && note(`Revisions before ${found.oldest_revision} have been compacted.`);
   if (!versions.length) return [outdated, empty("The key has no history."), compacted];
   const changes = h("div");
-  const chosen = { before: versions[1]?.revision, after: versions[0].revision };
+  const chosen = after
+    ? { before: versions[0].revision, after }
+    : { before: versions[1]?.revision, after: versions[0].revision };
+  const older = h("a", `${number(omitted)} older`);
+  const linkOlder = () => {
+    const until = versions.at(-1).revision;
+    older.href = href("keys", { key, tab: "history", until, after: chosen.after });
+  };
+  linkOlder();
   // The oldest value may have been written before the compaction, and is only readable at it.
   const readable = (revision) =>
     BigInt(revision) < BigInt(found.oldest_revision) ? found.oldest_revision : revision;
@@ -77,12 +86,13 @@ async function history({ key, until = 0 }, signal) {
         "aria-label": `${name}: revision ${revision}`,
         onchange: () => {
           chosen[name] = revision;
+          linkOlder();
           compare(false);
         },
       }),
       h("span.narrow", ` ${name}`),
     );
-  const canCompare = versions.length > 1;
+  const canCompare = chosen.before !== undefined;
   const row = ({ revision, version, size: bytes, summary, changes, writer, digest }) => [
     [
       version
@@ -116,26 +126,23 @@ async function history({ key, until = 0 }, signal) {
   );
   list.classList.add("versions", "cards");
   const earlier = href("keys", { key, tab: "history", until: found.unread_until });
-  const older = href("keys", { key, tab: "history", until: versions.at(-1).revision });
   return [
     outdated,
     list,
     isWritable &&
       isObject &&
       note(
-        "Restore a Kubernetes object with ",
-        h("code", "kvorum keys undelete --kubernetes"),
-        " or ",
-        h("code", "rollback --kubernetes"),
-        ", or the API server may delete it again.",
+        prose(
+          "Restore a Kubernetes object with the flag `--kubernetes`, or the API server may delete " +
+            "it again. See `kvorum keys undelete --help` and `kvorum keys rollback --help`.",
+        ),
       ),
     !omitted &&
       found.unread_until > 0 &&
       note(h("a", { href: earlier }, "Look for a deleted key of this name"), ".", replayWarning()),
-    omitted ? note(h("a", { href: older }, `${number(omitted)} older`)) : compacted,
+    omitted ? note(older, ", to compare with the one chosen as After") : compacted,
     changes,
   ];
 }
 
-const written = ({ time, manager }) =>
-  time.replace(/^([\d-]+)T([\d:]+)Z$/, "$1 $2 UTC") + (manager && ` by ${manager}`);
+const written = ({ time, manager }) => time + (manager && ` by ${manager}`);

@@ -9,6 +9,7 @@ import { leasesPane, prefixPane } from "./prefix.js";
 import { banner, read, readConsistently } from "./reads.js";
 import { forgetTable } from "./table.js";
 import { button, empty, failure, fill, go, h, href, loaded } from "./ui.js";
+import { doubtHistory } from "./witness.js";
 
 const tree = h("nav.tree", { "aria-label": "Keys", onkeydown, onfocusin: placeTabStop });
 const pane = h("section.card.pane");
@@ -61,6 +62,7 @@ fill(actions, h("h1", "Keys"), create, refresh);
 
 function reloadSide() {
   create.hidden = !canWrite();
+  doubtHistory();
   forgetTable();
   fill(tree, level(""));
 }

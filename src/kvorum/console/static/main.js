@@ -9,6 +9,7 @@ import { keys } from "./keys.js";
 import { page } from "./page.js";
 import { space } from "./space.js";
 import { failure, fill, h } from "./ui.js";
+import { restoreUndos } from "./undo.js";
 
 const VIEWS = { cluster, keys, space, backups };
 const main = document.querySelector("main");
@@ -43,6 +44,7 @@ async function connect(signal) {
   page.token = localStorage.getItem("token");
   page.session = await call("session", {}, signal);
   drawHeader();
+  restoreUndos();
   pollHealth();
 }
 

@@ -27,6 +27,10 @@ export function heading(path, isKey) {
   return h("h2.mono.path", parents.map(link), rest);
 }
 
+/** A lease's ID, as `etcdctl` prints it. */
+export const leaseId = ({ id }) =>
+  h("span.mono", id.startsWith("-") ? `-${id.slice(1).padStart(15, "0")}` : id.padStart(16, "0"));
+
 export const remaining = (lease) => (lease.ttl === null ? "time unknown" : countdown(lease.ttl));
 
 export const partialNote = () =>

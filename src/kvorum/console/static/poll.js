@@ -7,8 +7,8 @@ const RECONNECT_MS = 1000;
 const RETRY_MS = 5000;
 
 /**
- * Repeat `work(running)` until `signal`, with `pauseMs` after each success. `onError` gets each
- * failure, and also a timeout if one round takes longer than `lateMs`.
+ * Repeat `work(running)` until `signal`, with `pauseMs` after each success, or the pause that it
+ * returns. `onError` gets each failure, and also a timeout if a round takes longer than `lateMs`.
  *
  * A hidden page aborts its round and waits, because all pages of a site share six connections.
  */
@@ -32,11 +32,10 @@ export async function poll(signal, work, options) {
 async function attempt(running, work, { pauseMs = 0, lateMs, onError }) {
   const late = lateMs && setTimeout(onError, lateMs, TIMED_OUT);
   try {
-    await work(running);
-    return pauseMs;
+    return (await work(running)) ?? pauseMs;
   } catch (error) {
     if (!running.aborted) onError(error);
-    const isPassing = isOutage(error) || error.kind === "stopped";
+    const isPassing = isOutage(error) || ["stopped", "late"].includes(error.kind);
     return Math.max(pauseMs, isPassing ? RECONNECT_MS : RETRY_MS);
   } finally {
     clearTimeout(late);

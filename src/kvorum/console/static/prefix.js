@@ -1,9 +1,9 @@
 // The pane of a prefix, with its table and search; and the pane of the leases.
 
-import { deleteKeys, undoNotice } from "./edit.js";
+import { deleteKeys } from "./edit.js";
 import { canWrite } from "./header.js";
 import { live } from "./live.js";
-import { heading, partialNote, remaining } from "./parts.js";
+import { heading, leaseId, partialNote, remaining } from "./parts.js";
 import { poll } from "./poll.js";
 import { access, read, reading } from "./reads.js";
 import { prefixTable } from "./table.js";
@@ -32,7 +32,7 @@ import {
 const LEASES_POLL_MS = 5000;
 
 export function prefixPane(params, signal) {
-  const { prefix = "", tab = params.text === undefined ? "table" : "search", deleted } = params;
+  const { prefix = "", tab = params.text === undefined ? "table" : "search" } = params;
   const links = {
     table: ["Contents", href("keys", { prefix })],
     search: ["Search", href("keys", { prefix, tab: "search" })],
@@ -53,7 +53,6 @@ export function prefixPane(params, signal) {
       canWrite() && prefix && remove,
     ),
     partial,
-    deleted && undoNotice({ prefix }, deleted, signal),
     tabs("Prefix", links, current),
     { table: prefixTable, search, live }[current](params, signal),
   ];
@@ -132,7 +131,7 @@ function leases({ leases, total, page_size }, offset) {
     table(
       ["Lease", ">Remaining", ">Granted", "Keys"],
       leases.map((lease) => [
-        h("span.mono", lease.id),
+        leaseId(lease),
         remaining(lease),
         lease.granted === null ? "unknown" : duration(lease.granted),
         keys(lease),

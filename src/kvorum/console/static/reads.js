@@ -5,6 +5,7 @@ import { canWrite, drawHeader } from "./header.js";
 import { page } from "./page.js";
 import { poll } from "./poll.js";
 import { button, fill, h } from "./ui.js";
+import { confirmHistory, doubtHistory } from "./witness.js";
 
 /** The offer, or the mark on all that is shown. */
 export const banner = h("div.stale", { role: "status" });
@@ -22,9 +23,13 @@ export const mayWrite = async (target, signal) =>
 
 export async function* reading(name, args, signal) {
   try {
+    if (canWrite()) await confirmHistory();
     yield* stream(name, { ...args, stale: reads.isStale }, signal);
   } catch (error) {
-    if (isOutage(error)) offer();
+    if (isOutage(error)) {
+      doubtHistory();
+      offer();
+    }
     throw error;
   }
 }

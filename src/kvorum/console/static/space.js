@@ -2,7 +2,7 @@
 
 import { stream } from "./api.js";
 import { tile, totalWeight } from "./charts.js";
-import { page } from "./page.js";
+import { command, page } from "./page.js";
 import { partialNote } from "./parts.js";
 import {
   ago,
@@ -18,6 +18,7 @@ import {
   patch,
   percent,
   plural,
+  prose,
   size,
   table,
   tabs,
@@ -301,7 +302,7 @@ function fileCard({ file, usage, has_keys, has_history, is_done }) {
       "free",
       file.in_use && file.size - file.in_use,
       "Free pages",
-      ["New writes reuse them; ", h("code", "kvorum defrag"), " returns them to the disk."],
+      prose(`New writes reuse them; ${command("defrag --cluster")} returns them to the disk.`),
     ],
   ].filter(Boolean);
   return card(

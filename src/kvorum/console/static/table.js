@@ -1,7 +1,7 @@
 // The table of a prefix: a page of its children, with a filter and a jump to a key.
 
 import { page } from "./page.js";
-import { remaining } from "./parts.js";
+import { leaseId, remaining } from "./parts.js";
 import { read, reading } from "./reads.js";
 import {
   empty,
@@ -27,14 +27,15 @@ export function forgetTable() {
 }
 
 export function prefixTable({ prefix = "", start = "", filter = "", fast }, signal) {
-  if (page.table.prefix !== prefix) page.table = { prefix, counts: new Map(), previous: new Map() };
+  if (page.table.prefix !== prefix) page.table = { prefix, previous: new Map() };
+  const counts = new Map();
   const [total, problem, body] = [h("p.total", { role: "status" }), h("div"), h("div")];
   let [drawing, timer] = [];
   const draw = () => {
     drawing?.abort();
     drawing = new AbortController();
     const args = { prefix, start, filter, fast: Boolean(fast) };
-    fill(body, rows(args, total, AbortSignal.any([signal, drawing.signal])));
+    fill(body, rows(args, counts, total, AbortSignal.any([signal, drawing.signal])));
   };
   const applyFilter = () => {
     clearTimeout(timer);
@@ -72,9 +73,9 @@ export function prefixTable({ prefix = "", start = "", filter = "", fast }, sign
 const place = ({ prefix, filter, start }) =>
   href("keys", { prefix, ...(filter && { filter }), ...(start && { start }) });
 
-function rows(args, total, signal) {
+function rows(args, counts, total, signal) {
   const { prefix, start, filter } = args;
-  const { counts, previous } = page.table;
+  const { previous } = page.table;
   const list = table(["Name", "Value", ">Size", ">Revision", "Lease"], []);
   list.classList.add("children", "cards");
   list.hidden = true;
@@ -94,13 +95,7 @@ function rows(args, total, signal) {
         size(bytes),
         [h("span.narrow", "revision "), `${revision}`],
         lease &&
-          h(
-            "span.lease",
-            h("span.narrow", "lease "),
-            h("span.mono", lease.id),
-            " · ",
-            remaining(lease),
-          ),
+          h("span.lease", h("span.narrow", "lease "), leaseId(lease), " · ", remaining(lease)),
       ];
     cells.set(path, h("span.note"));
     return [link, drawCount(path), "", "", ""];

@@ -3,7 +3,7 @@
 import { call } from "./api.js";
 import { createKey, deleteKeys, editKey } from "./edit.js";
 import { page } from "./page.js";
-import { lines, remaining, replayWarning, secretNote } from "./parts.js";
+import { leaseId, lines, remaining, replayWarning, secretNote } from "./parts.js";
 import { follow, joined, mayWrite, read, reading } from "./reads.js";
 import {
   badge,
@@ -70,7 +70,7 @@ export function valuePane({ key, revision = 0 }, status, signal) {
     }
   };
 
-  const drawLease = (one) => one && fill(lease, h("span.mono", one.id), " · ", remaining(one));
+  const drawLease = (one) => one && fill(lease, leaseId(one), " · ", remaining(one));
 
   const draw = (next) => {
     found = next;
@@ -78,7 +78,7 @@ export function valuePane({ key, revision = 0 }, status, signal) {
     fill(
       summary,
       facts({
-        Size: size(found.size),
+        Size: [size(found.size), found.size >= 1000 && ` (${number(found.size)} bytes)`],
         Version: number(found.version),
         Created: `revision ${found.create_revision}`,
         Modified: `revision ${found.mod_revision}`,

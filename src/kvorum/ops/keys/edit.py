@@ -6,12 +6,15 @@ revisions, so a `mod_revision` does not identify a value; a digest, if one is gi
 
 from __future__ import annotations
 
+from collections.abc import AsyncGenerator, Sequence
+from contextlib import aclosing
 from hashlib import sha256
 
 from kvorum.client import Client, compare_mod, compare_value, op_delete
 from kvorum.errors import WireError
 from kvorum.ops.errors import RefusedError
 from kvorum.ops.keys.pager import Range
+from kvorum.ops.keys.reader import changes
 from kvorum.ops.keys.rollback import (
     CHANGES_BYTES_MAX,
     is_too_large,
@@ -19,13 +22,29 @@ from kvorum.ops.keys.rollback import (
     plan_rollback,
     require_range_guards,
 )
-from kvorum.proto.kv_pb2 import KeyValue
+from kvorum.proto.kv_pb2 import Event, KeyValue
 from kvorum.proto.rpc_pb2 import Compare, PutRequest, RequestOp
+
+DIGEST_KEYS_MAX = 10_000
+DIGEST_BYTES_MAX = 16 << 20
+"""Beyond these, the keys of a range are only counted: a dialog waits for them to be read."""
 
 
 def digest_of(kv: KeyValue | None) -> str:
     """Return what identifies a key's value; empty if there is no key."""
     return sha256(kv.value).hexdigest() if kv else ""
+
+
+async def digest_of_range(count: int, kvs: AsyncGenerator[KeyValue, None]) -> str:
+    """Return what identifies a range of `count` keys: their names, revisions and values."""
+    digest, keys, size_bytes = sha256(b"%d" % count), 0, 0
+    async with aclosing(kvs):
+        async for kv in kvs:
+            digest.update(sha256(kv.SerializeToString()).digest())
+            keys, size_bytes = keys + 1, size_bytes + kv.ByteSize()
+            if keys == DIGEST_KEYS_MAX or size_bytes > DIGEST_BYTES_MAX:
+                break
+    return digest.hexdigest()
 
 
 async def put_unless_changed(
@@ -80,15 +99,35 @@ async def _write(
     return await commit()
 
 
-async def delete_unless_changed(client: Client, keys: Range, revision: int) -> int:
-    """Delete a range, unless one of its keys was written after `revision`."""
+async def delete_unless_changed(
+    client: Client, keys: Range, revision: int, seen: Sequence[KeyValue], *, must_exist: bool
+) -> int:
+    """Delete a range, unless a key of it was written after `revision`, or one of `seen` is gone."""
     if keys[1]:
         await require_range_guards(client, "delete the keys one by one")
-    guard = compare_mod(keys[0], "<", revision + 1, keys[1])
-    response = await client.kv.txn().when(guard).then(op_delete(*keys)).commit()
+    guards = [compare_mod(keys[0], "<", revision + 1, keys[1])]
+    guards += [compare_mod(kv.key, "=", kv.mod_revision) for kv in seen]
+    response = await client.kv.txn().when(*guards).then(op_delete(*keys)).commit()
     if not response.succeeded:
-        raise RefusedError(f"a key was written after revision {revision}", "nothing was deleted")
+        raise RefusedError(f"a key has changed after revision {revision}", "nothing was deleted")
+    # Deleting nothing makes no revision, and an undo would name that of another write.
+    if must_exist and not response.responses[0].response_delete_range.deleted:
+        raise RefusedError("this has been deleted since the preview", "")
     return response.header.revision
+
+
+async def find_deletion(client: Client, keys: Range, since: int) -> int:
+    """Return the revision that emptied a range before any other write after `since`, or 0."""
+    now = (await client.kv.get(keys[0], count_only=True)).header.revision
+    revision = 0
+    async with aclosing(changes(client, keys, since, now)) as events:
+        async for event in events:
+            if event.type != Event.DELETE:
+                break
+            revision = event.kv.mod_revision
+    if revision and (await client.kv.get(*keys, revision=revision, count_only=True)).count:
+        return 0
+    return revision
 
 
 def _reused_error(revision: int) -> RefusedError:
