@@ -65,7 +65,7 @@ def test_suggestions_include_near_and_prefix_matches() -> None:
     assert ROOT.suggestions("entirely-else") == []
 
 
-@pytest.mark.parametrize(("root", "count"), [(ROOT, 24), (ETCDUTL, 16)], ids=["ctl", "utl"])
+@pytest.mark.parametrize(("root", "count"), [(ROOT, 24), (ETCDUTL, 15)], ids=["ctl", "utl"])
 def test_every_command_can_be_loaded_and_no_flag_hides_a_global_one(
     root: Group, count: int
 ) -> None:

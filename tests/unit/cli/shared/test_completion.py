@@ -40,7 +40,7 @@ def words(root: Group, line: str) -> list[str]:
         ("etcdutl --write-out t", ["table"]),
         ("etcdutl --write-out=t", ["--write-out=table"]),
         ("etcdutl migrate --force=", ["--force=true", "--force=false"]),
-        ("etcdutl migrate --format s", ["stock"]),
+        ("etcdutl migrate --format e", ["etcd"]),
         ("etcdutl completion ", ["bash", "zsh", "fish", "powershell"]),
         ("etcdutl completion bash ", []),
         ("etcdutl help snap", ["snapshot"]),

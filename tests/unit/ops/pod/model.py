@@ -108,6 +108,10 @@ class Process:
         await pause()
         return self.returncode
 
+    async def communicate(self):
+        await pause()
+        return None, None
+
 
 class World:
     def __init__(self, seed: int, replicas: int, patch: pytest.MonkeyPatch) -> None:
@@ -220,7 +224,7 @@ class World:
             pod.coroutine.close()
         pod.coroutine, pod.process, pod.is_leaving = None, None, False
 
-    async def _spawn(self, program, *flags, env):
+    async def _spawn(self, program, *flags, env, stdout=None):
         pod = self._pod
         await pause()
         if program != "etcd":

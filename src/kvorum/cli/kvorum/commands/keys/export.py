@@ -35,7 +35,7 @@ _LIMIT = f"{FILE_BYTES_MAX >> 20} MiB"
 @command(
     "export",
     "PREFIX",
-    "Print the keys with a prefix as JSON, for `kvorum keys import`",
+    "Print the keys with a prefix as JSON, for a later import",
     """\
 The keys are those of one revision, sorted, one on each line. Only bytes that are not UTF-8 become
 Base64. Keys with a lease belong to a running client, and are left out. "" selects all keys.
@@ -84,7 +84,7 @@ async def _export(operation: Operation) -> None:
 @command(
     "import",
     "FILE",
-    "Write the keys of a file from `kvorum keys export`",
+    "Write the keys of an exported file",
     f"""\
 It creates and overwrites keys in batches, deletes none, and skips those that have a lease in the
 cluster. It checks the whole file first, which may have up to {_LIMIT}. - is standard input.
