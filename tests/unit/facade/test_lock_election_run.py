@@ -80,6 +80,8 @@ async def test_hold_that_was_seen_lost_stays_lost_after_a_late_renewal(client: A
             keep_alive.ends_s = ends_s
             with pytest.raises(LockLostError):
                 await client.put("a", "stale", guard=hold)
+            async with asyncio.timeout(10):
+                assert await hold.wait_lost()
 
     holds: list[AsyncHold] = []
     await client.election("e", "me").run(lead)
