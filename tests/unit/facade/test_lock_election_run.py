@@ -17,6 +17,7 @@ from kvorum import (
     LockTimeoutError,
     NoSpaceError,
 )
+from kvorum.errors import AnswerTooLargeError
 
 
 def test_run_campaigns_again_until_lead_returns_with_its_hold(any_etcd: Etcd) -> None:
@@ -44,6 +45,21 @@ def test_other_error_of_lead_resigns_and_propagates(etcd: Etcd, error: BaseExcep
     with pytest.raises(type(error)):
         etcd.election("e", "me").run(lead)
     assert etcd.leader("e") is None
+
+
+@pytest.mark.parametrize(
+    "error", [AnswerTooLargeError(), ExceptionGroup("", [NoSpaceError(), AnswerTooLargeError()])]
+)
+def test_run_does_not_repeat_a_write_whose_answer_is_too_large(
+    etcd: Etcd, error: Exception
+) -> None:
+    def lead(_: Hold) -> None:
+        if errors:
+            raise errors.pop()
+
+    errors = [error]
+    with pytest.raises(type(error)):
+        etcd.election("e", "me").run(lead)
 
 
 def test_run_returns_if_lead_has_resigned_itself(etcd: Etcd) -> None:
