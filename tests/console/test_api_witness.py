@@ -10,6 +10,7 @@ from pathlib import Path
 import pytest
 
 from kvorum import Etcd
+from kvorum.console.witness import LISTED_KEYS_MAX
 from tests.cluster import start_cluster
 from tests.console.conftest import Site
 from tests.console.running import Console, start_console
@@ -80,12 +81,40 @@ def test_witness_outlasts_writes_and_compactions_but_no_other_history(clones: Cl
     second.compact()
     assert check(second) == "cluster"  # nothing is left to tell
     assert console.post("put", key="/new", witness=witness).error == OTHER
-    assert console.post("put", key="/new", witness="1: zz:1:").error == (400, "invalid")
+    assert console.post("put", key="/new", witness="1::: zz:1:").error == (400, "invalid")
     witness = console.call("witness")["witness"]  # of no keys
     second.etcd.put("/passing", "")
     second.etcd.delete("/passing")
     second.compact()
     assert (check(second), check(first)) == ("", "cluster")
+
+
+def test_compacted_witness_is_not_decided_by_the_oldest_keys_alone(clones: Clones) -> None:
+    first, second, tunnel, console = clones
+    first.etcd.put("/staging", "")
+    second.etcd.put("/production", "")
+    witness = console.call("witness")["witness"]
+    for twin in (first, second):
+        twin.etcd.put("/app/00", "later")
+        twin.compact()
+    tunnel.lead_to(second.server.client_port)
+    assert console.post("put", key="/new", witness=witness).error == OTHER
+    assert second.etcd.get("/new") is None
+    tunnel.lead_to(first.server.client_port)
+    first.etcd.delete_prefix("/app/")
+    first.etcd.put("/staging", "later")
+    first.compact()
+    console.call("put", key="/new", witness=witness)
+
+
+def test_old_keys_beyond_those_of_the_witness_cause_no_refusal(clones: Clones) -> None:
+    first, _, _, console = clones
+    for number in range(LISTED_KEYS_MAX):
+        first.etcd.put(f"/many/{number:03}", "")
+    witness = console.call("witness")["witness"]
+    first.etcd.delete_prefix("/app/")
+    first.compact()
+    console.call("put", key="/new", witness=witness)
 
 
 @pytest.mark.extended
