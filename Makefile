@@ -22,7 +22,7 @@ ifneq ($(PY),)
 override PYTHON := .stock/python$(PY)/bin/python
 endif
 
-# Paths for `make test`; soak tests also need --tier=soak. Empty: the fast tier (tests/tiers.py).
+# Paths for `make test`; soak tests also need --tier=soak. Empty: the fast tier (tests/support/tiers.py).
 TESTS ?=
 SEED ?= 1
 # Parallel test processes; the tests of a file stay in one. There are more than cores, because many

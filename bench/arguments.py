@@ -11,7 +11,7 @@ from collections.abc import Callable, Sequence
 from pathlib import Path
 from typing import NoReturn, TypeVar
 
-from tests.servers import ServerError
+from tests.support.servers import ServerError
 
 from bench.loadgen import LoadError
 

@@ -15,10 +15,10 @@ import tempfile
 import time
 from pathlib import Path
 
-from tests.robustness.steady import SteadyLoad
-from tests.runbook.backups import backup_service, backups_of
-from tests.servers import Server, start_server
-from tests.waiting import wait_until
+from tests.support.backups import backup_service, backups_of
+from tests.support.robustness.steady import SteadyLoad
+from tests.support.servers import Server, start_server
+from tests.support.waiting import wait_until
 
 PUTS_PER_S = 500
 STRETCH_S = 12.0

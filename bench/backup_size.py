@@ -17,10 +17,10 @@ import tempfile
 import time
 from pathlib import Path
 
-from tests.robustness.calls import Calls
-from tests.runbook.ops_cli import KVORUM
-from tests.servers import start_server
-from tests.stock import require_stock_36
+from tests.support.calls import Calls
+from tests.support.ops_cli import KVORUM
+from tests.support.servers import start_server
+from tests.support.stock import require_stock_36
 
 from kvorum.proto.rpc_pb2 import PutRequest, RequestOp, StatusRequest, TxnRequest
 

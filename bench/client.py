@@ -182,8 +182,8 @@ def command(*arguments: object) -> list[str]:
 
 
 def main(rounds: int) -> None:
-    from tests.servers import start_server  # noqa: PLC0415 - not in the children
-    from tests.stock import require_stock_36  # noqa: PLC0415
+    from tests.support.servers import start_server  # noqa: PLC0415 - not in the children
+    from tests.support.stock import require_stock_36  # noqa: PLC0415
 
     stock = str(require_stock_36().etcd)
     with start_server(stock, extra_flags=["--unsafe-no-fsync"]) as server:

@@ -16,9 +16,9 @@ import tempfile
 from pathlib import Path
 from time import monotonic
 
-from tests.certificates import Certificates
-from tests.servers import is_healthy
-from tests.waiting import wait_until
+from tests.support.certificates import Certificates
+from tests.support.servers import is_healthy
+from tests.support.waiting import wait_until
 
 from bench.arguments import between, run
 from bench.loadgen import LoadError, interactive, load

@@ -30,10 +30,10 @@ from itertools import chain, cycle, islice
 from random import Random
 from typing import Any
 
-from tests.console.running import Console, start_console
-from tests.console.tunnel import Tunnel
-from tests.servers import Server, start_server
-from tests.stock import require_stock_36
+from tests.support.console.running import Console, start_console
+from tests.support.console.tunnel import Tunnel
+from tests.support.servers import Server, start_server
+from tests.support.stock import require_stock_36
 
 from kvorum.client import Client, op_put
 

@@ -15,9 +15,9 @@ import tempfile
 from pathlib import Path
 from random import Random
 
-from tests.certificates import Certificates
-from tests.servers import is_healthy
-from tests.waiting import wait_until
+from tests.support.certificates import Certificates
+from tests.support.servers import is_healthy
+from tests.support.waiting import wait_until
 
 from bench.arguments import between, run
 from bench.kubernetes_mix import Change, KubernetesMix

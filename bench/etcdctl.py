@@ -14,7 +14,7 @@ import shlex
 import subprocess
 import time
 
-from tests.servers import start_server
+from tests.support.servers import start_server
 
 from bench.arguments import ROOT, commands_of, run
 from bench.loadgen import LoadError

@@ -13,8 +13,8 @@ import tempfile
 import time
 from contextlib import ExitStack
 
-from tests.servers import Server, is_healthy
-from tests.waiting import wait_until
+from tests.support.servers import Server, is_healthy
+from tests.support.waiting import wait_until
 
 from bench.arguments import between, commands_of, run
 from bench.loadgen import build, load

@@ -9,8 +9,8 @@ import tempfile
 import time
 
 import uvloop
-from tests.bare_clients import Http2
-from tests.servers import free_port
+from tests.support.bare_clients import Http2
+from tests.support.servers import free_port
 
 from kvorum import garbage
 from kvorum.embed import Config, Member

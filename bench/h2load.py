@@ -19,7 +19,7 @@ import urllib.request
 from pathlib import Path
 from typing import Final
 
-from tests.servers import Server
+from tests.support.servers import Server
 
 from bench.loadgen import LoadError
 

@@ -10,7 +10,7 @@ from collections import Counter
 from collections.abc import Sequence
 from pathlib import Path
 
-from tests.servers import start_server
+from tests.support.servers import start_server
 
 from bench.jobs import Job, Run, Sizes
 from bench.loadgen import LoadError

@@ -10,7 +10,7 @@ import argparse
 import time
 from pathlib import Path
 
-from tests.certificates import Certificates
+from tests.support.certificates import Certificates
 
 from bench.arguments import between, run
 from bench.production import compare, three_members

@@ -14,7 +14,7 @@ from dataclasses import dataclass, field, replace
 from pathlib import Path
 from typing import Any
 
-from tests.servers import Server
+from tests.support.servers import Server
 
 from bench import h2load
 from bench.loadgen import LoadError, load, start_ready_probe

@@ -13,9 +13,9 @@ import sys
 import tempfile
 from pathlib import Path
 
-from tests.runbook.ops_cli import KVORUM
-from tests.servers import start_server
-from tests.stock import require_stock_36
+from tests.support.ops_cli import KVORUM
+from tests.support.servers import start_server
+from tests.support.stock import require_stock_36
 
 from bench.backup_size import measure
 

@@ -20,9 +20,9 @@ from contextlib import ExitStack, suppress
 from pathlib import Path
 
 import grpc
-from tests.robustness.calls import Calls
-from tests.servers import Server, free_port
-from tests.waiting import wait_until
+from tests.support.calls import Calls
+from tests.support.servers import Server, free_port
+from tests.support.waiting import wait_until
 
 from bench import arguments
 from bench.arguments import ROOT, commands_of

@@ -13,10 +13,10 @@ import tempfile
 import time
 from pathlib import Path
 
-from tests.cluster import start_cluster
-from tests.console.running import start_console
-from tests.runbook.ops_cli import KVORUM
-from tests.unit.ops.backup.large_store import fill_store
+from tests.support.cluster import start_cluster
+from tests.support.console.running import start_console
+from tests.support.ops.backup.large_store import fill_store
+from tests.support.ops_cli import KVORUM
 
 from bench.backup_size import anonymous_mib, children_of, measure
 

@@ -25,12 +25,12 @@ from contextlib import contextmanager, suppress
 from dataclasses import dataclass
 
 import grpc
-from tests.cluster import Cluster, start_cluster, start_member
-from tests.console.running import start_console
-from tests.robustness.calls import Calls
-from tests.runbook.ops_cli import KVORUM
-from tests.servers import free_port, server_environment
-from tests.stock import require_stock
+from tests.support.calls import Calls
+from tests.support.cluster import Cluster, start_cluster, start_member
+from tests.support.console.running import start_console
+from tests.support.ops_cli import KVORUM
+from tests.support.servers import free_port, server_environment
+from tests.support.stock import require_stock
 
 from bench.backup_size import anonymous_mib
 from kvorum.proto.rpc_pb2 import PutRequest, RequestOp, StatusRequest, TxnRequest

@@ -14,7 +14,7 @@ from contextlib import ExitStack
 from pathlib import Path
 from unittest import mock
 
-from tests.cluster import Cluster, start_cluster
+from tests.support.cluster import Cluster, start_cluster
 
 from bench.loadgen import build, load
 from bench.scale import processor_s

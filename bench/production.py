@@ -20,10 +20,10 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
-from tests.certificates import Certificates
-from tests.servers import Server, free_port, is_healthy
-from tests.slow_disk import SlowDisk
-from tests.waiting import wait_until
+from tests.support.certificates import Certificates
+from tests.support.servers import Server, free_port, is_healthy
+from tests.support.slow_disk import SlowDisk
+from tests.support.waiting import wait_until
 
 from bench.arguments import DELAY_MS, SERVERS, between, commands_of, run
 from bench.loadgen import Link, LoadError, build, load, relay, start_beside

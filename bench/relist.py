@@ -18,9 +18,9 @@ from concurrent.futures import ThreadPoolExecutor, wait
 from contextlib import suppress
 from pathlib import Path
 
-from tests.certificates import Certificates
-from tests.servers import Server, free_port, is_healthy
-from tests.waiting import wait_until
+from tests.support.certificates import Certificates
+from tests.support.servers import Server, free_port, is_healthy
+from tests.support.waiting import wait_until
 
 from bench.arguments import SERVERS, between, run
 from bench.loadgen import load

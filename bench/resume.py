@@ -17,9 +17,9 @@ from itertools import count
 from pathlib import Path
 from random import Random
 
-from tests.certificates import Certificates
-from tests.servers import Server, is_healthy
-from tests.waiting import in_time, wait_until
+from tests.support.certificates import Certificates
+from tests.support.servers import Server, is_healthy
+from tests.support.waiting import in_time, wait_until
 
 from bench.arguments import between, run
 from bench.production import compare, new_server

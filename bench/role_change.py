@@ -15,10 +15,10 @@ import time
 from contextlib import ExitStack, closing
 from pathlib import Path
 
-from tests.bare_clients import Http2, request_of
-from tests.interop.auth_matrix import Target
-from tests.servers import Server
-from tests.waiting import wait_until
+from tests.support.bare_clients import Http2, request_of
+from tests.support.interop.auth_matrix import Target
+from tests.support.servers import Server
+from tests.support.waiting import wait_until
 
 from bench.arguments import between, commands_of, run
 from bench.first_start import new_member, timed_start

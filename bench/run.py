@@ -12,7 +12,7 @@ from contextlib import nullcontext
 from datetime import UTC, datetime
 from pathlib import Path
 
-from tests.servers import ServerError, server_command, start_server
+from tests.support.servers import ServerError, server_command, start_server
 
 from bench import h2load
 from bench.arguments import run

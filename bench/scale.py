@@ -22,7 +22,7 @@ from collections.abc import Callable
 from pathlib import Path
 from random import Random
 
-from tests.servers import Server, start_server
+from tests.support.servers import Server, start_server
 
 from bench import h2load
 from bench.chart import draw_growth

@@ -11,7 +11,7 @@ from typing import NamedTuple
 from unittest.mock import patch
 
 from cryptography.hazmat.primitives.asymmetric import rsa
-from tests.certificates import Certificates, Pair
+from tests.support.certificates import Certificates, Pair
 
 from kvorum.tls.issuer import new_key
 

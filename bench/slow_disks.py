@@ -3,7 +3,7 @@
     python -m bench.slow_disks [--fsync-ms 10 200] [--slow leader] [--servers kvorum]
 
 Each row is one cluster with a round trip of 2 ms and default flags, and three turns of
-`tests.realistic.slow_disks`: one for each member as the one that takes most of the writes.
+`tests.support.realistic.slow_disks`: one for each member as the one that takes most of the writes.
 The exit code is 1 if Kvorum has a kind of failure that stock does not have with the same disks.
 """
 
@@ -14,8 +14,8 @@ import itertools
 import math
 import sys
 
-from tests.cluster import start_cluster
-from tests.realistic.slow_disks import Outcome, run_turns
+from tests.support.cluster import start_cluster
+from tests.support.realistic.slow_disks import Outcome, run_turns
 
 SERVERS = ("stock3.6", "kvorum")
 LATE_S = 3.0

@@ -10,11 +10,16 @@ import hypothesis
 import pytest
 from hypothesis.internal.conjecture import providers
 
-from tests import forking
-from tests.runbook.ops_cli import forget_journals
-from tests.seeds import SEED
+from tests.support import forking
+from tests.support.ops_cli import forget_journals
+from tests.support.seeds import SEED
 
-pytest_plugins = ["tests.costs", "tests.deadline", "tests.leaks", "tests.tiers"]
+pytest_plugins = [
+    "tests.support.costs",
+    "tests.support.deadline",
+    "tests.support.leaks",
+    "tests.support.tiers",
+]
 
 LONGEST = (
     "tests/chart/",

@@ -15,8 +15,8 @@ from contextlib import closing
 from functools import partial
 from pathlib import Path
 
-from tests.certificates import Certificates
-from tests.servers import ServerError
+from tests.support.certificates import Certificates
+from tests.support.servers import ServerError
 
 from bench.arguments import between, commands_of, run
 from bench.crowd.healthy import BACKGROUNDS, DISTURBANCES, HEALTHY, cells

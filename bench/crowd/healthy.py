@@ -12,7 +12,7 @@ from collections.abc import Callable
 from functools import partial
 from itertools import product
 
-from tests.waiting import wait_until
+from tests.support.waiting import wait_until
 
 from bench.crowd.clients import Crowd
 from bench.crowd.rows import Measured, Row, leases, ramp_up

@@ -10,7 +10,7 @@ from contextlib import contextmanager, suppress
 from dataclasses import dataclass, field
 from pathlib import Path
 
-from tests.servers import Server
+from tests.support.servers import Server
 
 from bench.relist import anonymous_mib
 

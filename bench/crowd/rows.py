@@ -12,8 +12,8 @@ from dataclasses import dataclass
 from functools import partial
 from typing import Any
 
-from tests.servers import Server, is_healthy
-from tests.waiting import wait_until
+from tests.support.servers import Server, is_healthy
+from tests.support.waiting import wait_until
 
 from bench.crowd.clients import Crowd
 from bench.crowd.resources import LIMITED_TICK_S, accepted_connections

@@ -11,10 +11,10 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
-from tests.certificates import Certificates
-from tests.servers import LOG_TAIL_CHARS, Server, ServerError
-from tests.slow_disk import SlowDisk
-from tests.waiting import wait_until
+from tests.support.certificates import Certificates
+from tests.support.servers import LOG_TAIL_CHARS, Server, ServerError
+from tests.support.slow_disk import SlowDisk
+from tests.support.waiting import wait_until
 
 from bench.crowd.clients import Crowd
 from bench.crowd.resources import Meter, accepted_connections, cpu_s, metered

@@ -21,9 +21,9 @@ from tests.aging.members import (
     measure,
     start_members,
 )
-from tests.certificates import Certificates
-from tests.servers import Server
-from tests.waiting import wait_until
+from tests.support.certificates import Certificates
+from tests.support.servers import Server
+from tests.support.waiting import wait_until
 
 ROUNDS = 24
 """The members take turns to lead, so each has the same role at the end of both halves."""

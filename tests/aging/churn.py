@@ -17,9 +17,17 @@ from kvorum.rpc.grpc.frames import frame
 from kvorum.server.maintenance.index_saver import ROWS_MIN
 from kvorum.tls.issuer import CLOCK_SKEW
 from tests.aging.members import RAFT_LOG_ENTRIES, TOKEN_TTL_S, count_wal_segments
-from tests.bare_clients import CallError, Http1, Http2, WebSocket, json_of, request_of, tls_context
-from tests.certificates import Certificates
-from tests.servers import Server, free_port
+from tests.support.bare_clients import (
+    CallError,
+    Http1,
+    Http2,
+    WebSocket,
+    json_of,
+    request_of,
+    tls_context,
+)
+from tests.support.certificates import Certificates
+from tests.support.servers import Server, free_port
 
 CERTIFICATE_TTL_S = 30
 PASSWORD = "secret"

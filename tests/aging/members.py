@@ -8,9 +8,9 @@ from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager
 from pathlib import Path
 
-from tests.bare_clients import Http1
-from tests.certificates import Certificates
-from tests.servers import Server, free_port, server_command
+from tests.support.bare_clients import Http1
+from tests.support.certificates import Certificates
+from tests.support.servers import Server, free_port, server_command
 
 TOKEN_TTL_S = 30
 RAFT_LOG_ENTRIES = 100

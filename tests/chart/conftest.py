@@ -2,7 +2,7 @@ from __future__ import annotations
 
 import pytest
 
-from tests.compat.releases import FIRST_WITH_CHART, RELEASES
+from tests.support.releases import FIRST_WITH_CHART, RELEASES
 
 
 @pytest.fixture(scope="session")

@@ -15,7 +15,6 @@ from pathlib import Path
 import pytest
 
 from kvorum import __version__
-from tests.chart.cluster import Operator, start_kubernetes, write_parent_chart
 from tests.chart.steps import (
     ROLLOUT,
     UPGRADE,
@@ -33,7 +32,8 @@ from tests.chart.steps import (
     voters,
     wait_until_whole,
 )
-from tests.stock import require_stock
+from tests.support.chart.cluster import Operator, start_kubernetes, write_parent_chart
+from tests.support.stock import require_stock
 
 BACKUP = "backup.enabled=true,backup.store=/store,backup.existingClaim=backups"
 BACKUP_ROLLOUT = "kubectl rollout status deployment/etcd-backup"

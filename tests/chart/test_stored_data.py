@@ -9,7 +9,7 @@ from kvorum.datadir.raft_state import read_raft_state
 from kvorum.ops.pod import kubernetes, volume
 from kvorum.ops.pod.facts import Ids, Record
 from kvorum.ops.pod.release import Release
-from tests.compat.releases import FIRST_WITH_CHART
+from tests.support.releases import FIRST_WITH_CHART
 
 OLD_POD = """
 import asyncio, json, pathlib, sys

@@ -5,7 +5,6 @@ from __future__ import annotations
 import json
 import re
 import shutil
-import subprocess
 from pathlib import Path
 
 import pytest
@@ -17,28 +16,14 @@ from kvorum.ops.deploy.image_names import release_image_name
 from kvorum.ops.deploy.monitoring import alerts_text, dashboard_text
 from kvorum.ops.pod.release import REPLICAS_MAX
 from kvorum.proto.versions import DEFAULT_SERVER_VERSION
-from tests.chart.cluster import documented_steps, write_parent_chart
-from tests.runbook.transcript import DOCS
-from tests.stock import require_helm
+from tests.support.chart.cluster import documented_steps, write_parent_chart
+from tests.support.chart.templates import CHART, helm_template, objects, pods_of
 
-CHART = DOCS.parent / "deploy/chart"
 EVERYTHING = (
     "backup.enabled=true,backup.store=s3://b,backup.envSecret=s3,defrag.enabled=true,"
     "restore.store=s3://b,restore.envSecret=s3,monitoring.labels.release=prometheus,"
     "monitoring.podMonitor=true,monitoring.alerts=true,monitoring.dashboard=true"
 )
-
-
-def helm_template(*flags, chart=CHART):
-    command = [require_helm() / "helm", "template", "db", chart, "--namespace=ns", *flags]
-    return subprocess.run(command, capture_output=True, text=True, check=False)
-
-
-def objects(*flags, chart=CHART):
-    done = helm_template(*flags, chart=chart)
-    assert done.returncode == 0, done.stderr
-    documents = filter(None, yaml.load_all(done.stdout, yaml.CSafeLoader))
-    return {(one["kind"], one["metadata"]["name"]): one for one in documents}
 
 
 def pod_template(*flags):
@@ -52,11 +37,6 @@ def test_rendering_is_repeatable_and_has_no_secret():
     roles = [one for (kind, _), one in rendered.items() if kind == "Role"]
     assert len(roles) == 2
     assert all(rule["resourceNames"] for role in roles for rule in role["rules"])
-
-
-def pods_of(rendered):
-    kinds = {"StatefulSet", "Deployment", "Job"}
-    return {kind: one["spec"]["template"] for (kind, _), one in rendered.items() if kind in kinds}
 
 
 def identity(rendered):

@@ -2,8 +2,8 @@ from __future__ import annotations
 
 import pytest
 
-from tests.compat.releases import LAST_RELEASE, RELEASES, Release
-from tests.interop.params import extended
+from tests.support.params import extended
+from tests.support.releases import LAST_RELEASE, RELEASES, Release
 
 # Between them, these two write every version of each format, except of the journal.
 PARAMS = [one if one in (RELEASES[1], LAST_RELEASE) else extended(one) for one in RELEASES]

@@ -6,9 +6,9 @@ import asyncio
 from pathlib import Path
 
 from kvorum.client import Client
-from tests.compat.releases import TODAY, Release
 from tests.compat.test_stored_data import covered_revision, kvorum_service, wait_while_running
-from tests.servers import free_port, start_server
+from tests.support.releases import TODAY, Release
+from tests.support.servers import free_port, start_server
 
 PUTS = 500
 WATCH = """

@@ -8,10 +8,10 @@ from pathlib import Path
 from typing import Any
 
 from kvorum import Etcd
-from tests.compat.releases import Release
-from tests.console.running import Console, start_console
-from tests.runbook.ops_cli import kvorum
-from tests.servers import start_server
+from tests.support.console.running import Console, start_console
+from tests.support.ops_cli import kvorum
+from tests.support.releases import Release
+from tests.support.servers import start_server
 
 LIST_ROUTES = "from kvorum.console.app import READS, WRITES; print(*READS, *WRITES)"
 POD = "/registry/pods/shop/web"

@@ -8,12 +8,12 @@ from pathlib import Path
 import pytest
 import yaml
 
-from tests.cluster import Cluster
-from tests.compat.releases import RELEASES, Release
-from tests.runbook.background import Run, background_runs
-from tests.runbook.ops_cli import STATE
-from tests.runbook.test_upgrade_local import local_cluster, upgrade
-from tests.waiting import wait_until
+from tests.support.background import Run, background_runs
+from tests.support.cluster import Cluster
+from tests.support.ops_cli import STATE
+from tests.support.releases import RELEASES, Release
+from tests.support.runbook.local_upgrade import local_cluster, upgrade
+from tests.support.waiting import wait_until
 
 pytestmark = pytest.mark.parametrize(
     "release",

@@ -4,11 +4,11 @@ from __future__ import annotations
 
 from kvorum.client import Client
 from kvorum.server.maintenance import nospace
-from tests.compat.releases import WITH_LAYOUT_2
-from tests.servers import free_port, start_server
-from tests.unit.embed.clusters import member_of, new_url
-from tests.unit.embed.test_member_reclaim_space import FULL, OPTIONS, QUOTA, fill, log_of
-from tests.waiting import async_wait_until
+from tests.support.embed.clusters import member_of, new_url
+from tests.support.embed.quota import FULL, OPTIONS, QUOTA, fill, log_of
+from tests.support.releases import WITH_LAYOUT_2
+from tests.support.servers import free_port, start_server
+from tests.support.waiting import async_wait_until
 
 
 async def test_older_follower_with_live_data_is_not_defragmented(tmp_path, monkeypatch) -> None:

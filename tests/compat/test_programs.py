@@ -11,10 +11,10 @@ from pathlib import Path
 import pytest
 
 from kvorum import Etcd
-from tests.certificates import Certificates
-from tests.compat.releases import TODAY, Release
-from tests.docs.test_examples import started
-from tests.servers import Server, free_port, start_server
+from tests.support.certificates import Certificates
+from tests.support.examples import started
+from tests.support.releases import TODAY, Release
+from tests.support.servers import Server, free_port, start_server
 
 # A fragment with a bare `await` continues a page that has a client, and a key to read.
 AROUND_FRAGMENT = """

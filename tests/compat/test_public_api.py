@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 from tools.public_api import find_breaks, parse_interface
 
-from tests.compat.releases import ROOT, TODAY
+from tests.support.releases import ROOT, TODAY
 
 TOOL = ROOT / "tools" / "public_api.py"
 

@@ -4,11 +4,11 @@ import shutil
 
 import pytest
 
-from tests.compat.releases import RELEASES
-from tests.robustness.calls import Calls
-from tests.runbook.backups import backups_of
-from tests.runbook.ops_cli import FAILED, kvorum
-from tests.servers import start_server
+from tests.support.backups import backups_of
+from tests.support.calls import Calls
+from tests.support.ops_cli import FAILED, kvorum
+from tests.support.releases import RELEASES
+from tests.support.servers import start_server
 
 RELEASE_0_6 = RELEASES[6]
 

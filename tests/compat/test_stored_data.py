@@ -23,8 +23,9 @@ from kvorum.proto.auth_pb2 import Permission
 from kvorum.storage import Backend
 from kvorum.storage.layouts import SPLIT, WHOLE
 from kvorum.storage.lmdb_file import LmdbFile
-from tests.cluster import Cluster, start_cluster
-from tests.compat.releases import (
+from tests.support.cluster import Cluster, start_cluster
+from tests.support.params import extended
+from tests.support.releases import (
     BEFORE_LAYOUT_2,
     DEADLINE_S,
     RELEASES,
@@ -33,9 +34,8 @@ from tests.compat.releases import (
     WITH_LOGOUTS,
     Release,
 )
-from tests.interop.params import extended
-from tests.servers import free_port, is_healthy, server_environment, start_server
-from tests.waiting import in_time, wait_until
+from tests.support.servers import free_port, is_healthy, server_environment, start_server
+from tests.support.waiting import in_time, wait_until
 
 Contents = dict[str, Any]
 

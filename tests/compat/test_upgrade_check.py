@@ -7,12 +7,12 @@ from pathlib import Path
 
 import pytest
 
-from tests.certificates import Certificates
-from tests.compat.releases import RELEASES
-from tests.programs import start_program
-from tests.runbook.ops_cli import FAILED, answer_of
-from tests.servers import free_port, is_healthy
-from tests.waiting import wait_until
+from tests.support.certificates import Certificates
+from tests.support.ops_cli import FAILED, answer_of
+from tests.support.programs import start_program
+from tests.support.releases import RELEASES
+from tests.support.servers import free_port, is_healthy
+from tests.support.waiting import wait_until
 
 WITH_ALIASES = RELEASES[8]
 SETTINGS = """

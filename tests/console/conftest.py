@@ -13,12 +13,12 @@ from kvorum import Etcd
 from kvorum.client import Client, TlsOptions, op_put
 from kvorum.proto.auth_pb2 import Permission
 from kvorum.proto.ranges import prefix_range
-from tests.certificates import Certificates
-from tests.console.running import Console, start_console
-from tests.interop.params import extended
-from tests.runbook.ops_cli import kvorum
-from tests.servers import start_server
-from tests.stock import require_stock
+from tests.support.certificates import Certificates
+from tests.support.console.running import Console, start_console
+from tests.support.ops_cli import kvorum
+from tests.support.params import extended
+from tests.support.servers import start_server
+from tests.support.stock import require_stock
 
 MARKUP = "<b>bold</b><script>alert(1)</script>"
 SECRET_KEY, PASSWORD = "/registry/secrets/shop/db", "aHVudGVyMg=="

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import shlex
 
-from tests.programs import run_program
-from tests.runbook.ops_cli import KVORUM
+from tests.support.ops_cli import KVORUM
+from tests.support.programs import run_program
 
 
 def run_commands(text: str) -> None:

@@ -11,7 +11,7 @@ from urllib.parse import urlencode
 
 import pytest
 
-from tests.console.running import CHROMIUM_FLAGS, Console
+from tests.support.console.running import CHROMIUM_FLAGS, Console
 
 playwright = pytest.importorskip("playwright.sync_api", reason="run `make interop`")
 axe = pytest.importorskip("axe_playwright_python.sync_playwright", reason="run `make interop`")

@@ -16,10 +16,10 @@ from kvorum.ops.keys.browse import WINDOW_KEYS, prefix_below
 from kvorum.ops.keys.kubernetes_schema import MAGIC
 from kvorum.ops.keys.names import parse_key
 from tests.console.conftest import PASSWORD, SECRET, SECRET_KEY, Site, put_many
-from tests.console.running import start_console
-from tests.seeds import seeds
-from tests.servers import start_server
-from tests.stock import require_stock
+from tests.support.console.running import start_console
+from tests.support.seeds import seeds
+from tests.support.servers import start_server
+from tests.support.stock import require_stock
 
 MB = 1_000_000
 

@@ -9,7 +9,7 @@ from typing import Any
 import yaml
 
 from tests.console.conftest import Site
-from tests.seeds import seeds
+from tests.support.seeds import seeds
 
 KEY = "/differences"
 

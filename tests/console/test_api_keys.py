@@ -23,9 +23,9 @@ from kvorum.ops.keys.kubernetes import ENCRYPTED
 from kvorum.ops.keys.names import format_key, parse_key
 from kvorum.proto.kv_pb2 import KeyValue
 from tests.console.conftest import Site
-from tests.console.running import Console, start_console
 from tests.console.shell import run_commands
-from tests.seeds import seeds
+from tests.support.console.running import Console, start_console
+from tests.support.seeds import seeds
 
 
 def put_all(site: Site, values: dict[bytes, bytes]) -> None:

@@ -15,9 +15,9 @@ from kvorum.client import Client
 from kvorum.errors import NoSpaceError
 from kvorum.ops import cluster_status
 from kvorum.ops.keys.replay_cost import BYTES_MAX
-from tests.cluster import start_cluster, start_member
-from tests.console.running import start_console
-from tests.console.tunnel import Tunnel
+from tests.support.cluster import start_cluster, start_member
+from tests.support.console.running import start_console
+from tests.support.console.tunnel import Tunnel
 
 SLEEPY = """
 from itertools import count

@@ -24,12 +24,12 @@ from kvorum.proto.auth_pb2 import Permission
 from kvorum.proto.ranges import prefix_range
 from kvorum.proto.rpc_pb2 import NOSPACE, AlarmRequest
 from kvorum.testing import EtcdCluster
-from tests.cluster import start_cluster
 from tests.console.conftest import Site, put_many
-from tests.console.running import start_console
-from tests.runbook.ops_cli import kvorum
-from tests.seeds import seeds
-from tests.servers import free_port
+from tests.support.cluster import start_cluster
+from tests.support.console.running import start_console
+from tests.support.ops_cli import kvorum
+from tests.support.seeds import seeds
+from tests.support.servers import free_port
 
 
 def test_restore_command_restores_the_chosen_revision(site: Site, tmp_path: Path) -> None:

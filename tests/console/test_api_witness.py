@@ -11,11 +11,11 @@ import pytest
 
 from kvorum import Etcd
 from kvorum.console.witness import LISTED_KEYS_MAX
-from tests.cluster import start_cluster
 from tests.console.conftest import Site
-from tests.console.running import Console, start_console
-from tests.console.tunnel import Tunnel
 from tests.console.twins import Twin, start_twin
+from tests.support.cluster import start_cluster
+from tests.support.console.running import Console, start_console
+from tests.support.console.tunnel import Tunnel
 
 OTHER, REFUSED = (409, "cluster"), (409, "refused")
 Clones = tuple[Twin, Twin, Tunnel, Console]

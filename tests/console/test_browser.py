@@ -18,14 +18,14 @@ from kvorum import Etcd
 from kvorum.client import op_put
 from kvorum.console.connections import CONNECTIONS_MAX
 from kvorum.proto.rpc_pb2 import NOSPACE, AlarmRequest
-from tests.cluster import Cluster, start_cluster
 from tests.console.conftest import MARKUP, Site
-from tests.console.running import DEADLINE_S, Console, start_console
 from tests.console.shell import run_commands
 from tests.console.tab import Tab, audit, expect, shared_tab, tab
-from tests.robustness.calls import Calls
-from tests.runbook.ops_cli import kvorum
-from tests.waiting import wait_until
+from tests.support.calls import Calls
+from tests.support.cluster import Cluster, start_cluster
+from tests.support.console.running import DEADLINE_S, Console, start_console
+from tests.support.ops_cli import kvorum
+from tests.support.waiting import wait_until
 
 __all__ = ["audit", "shared_tab", "tab"]  # fixtures
 

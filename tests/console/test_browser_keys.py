@@ -10,11 +10,11 @@ from pathlib import Path
 import pytest
 
 from kvorum import Etcd
-from tests.cluster import start_cluster
 from tests.console.conftest import MARKUP, PASSWORD, SECRET, SECRET_KEY, Site, put_many
-from tests.console.running import start_console
 from tests.console.shell import run_commands
 from tests.console.tab import Tab, audit, expect, shared_tab, tab
+from tests.support.cluster import start_cluster
+from tests.support.console.running import start_console
 
 __all__ = ["audit", "shared_tab", "tab"]  # fixtures
 

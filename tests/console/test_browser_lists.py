@@ -10,15 +10,15 @@ from pathlib import Path
 import pytest
 
 from kvorum.client import op_put
-from tests.cluster import start_cluster
-from tests.console.running import Console, start_console
 from tests.console.shell import run_commands
 from tests.console.tab import Tab, expect, shared_tab, tab
-from tests.console.tunnel import Tunnel
 from tests.console.twins import FLAGS, Twin, start_twin
-from tests.programs import run_program
-from tests.runbook.ops_cli import kvorum
-from tests.stock import require_stock_36
+from tests.support.cluster import start_cluster
+from tests.support.console.running import Console, start_console
+from tests.support.console.tunnel import Tunnel
+from tests.support.ops_cli import kvorum
+from tests.support.programs import run_program
+from tests.support.stock import require_stock_36
 
 __all__ = ["shared_tab", "tab"]  # fixtures
 

@@ -11,14 +11,14 @@ from pathlib import Path
 import pytest
 
 from kvorum import Etcd
-from tests.cluster import start_cluster, start_member
-from tests.console.running import Console, start_console
 from tests.console.tab import Tab, expect, shared_tab, tab
-from tests.console.tunnel import Tunnel
-from tests.programs import run_program, start_program
-from tests.servers import Server, free_port, start_server
-from tests.stock import require_stock_36
-from tests.waiting import wait_until
+from tests.support.cluster import start_cluster, start_member
+from tests.support.console.running import Console, start_console
+from tests.support.console.tunnel import Tunnel
+from tests.support.programs import run_program, start_program
+from tests.support.servers import Server, free_port, start_server
+from tests.support.stock import require_stock_36
+from tests.support.waiting import wait_until
 
 __all__ = ["shared_tab", "tab"]  # fixtures
 

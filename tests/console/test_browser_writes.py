@@ -10,13 +10,13 @@ from urllib.parse import urlsplit
 
 import pytest
 
-from tests.console.running import Console, start_console
 from tests.console.shell import run_commands
 from tests.console.tab import Tab, expect, shared_tab, tab
-from tests.console.tunnel import Tunnel
 from tests.console.twins import Twin, start_twin
-from tests.interop.params import extended
-from tests.stock import require_stock_36
+from tests.support.console.running import Console, start_console
+from tests.support.console.tunnel import Tunnel
+from tests.support.params import extended
+from tests.support.stock import require_stock_36
 
 __all__ = ["shared_tab", "tab"]  # fixtures
 

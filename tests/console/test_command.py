@@ -13,11 +13,11 @@ import pytest
 from kvorum.cli.kvorum.program import run
 from kvorum.console.app import STATIC
 from kvorum.console.server import plan_listener
-from tests.certificates import Certificates
-from tests.console.running import start_console
-from tests.interop.conftest import server
-from tests.runbook.ops_cli import kvorum
-from tests.servers import Server
+from tests.support.certificates import Certificates
+from tests.support.console.running import start_console
+from tests.support.fixtures import server
+from tests.support.ops_cli import kvorum
+from tests.support.servers import Server
 
 __all__ = ["server"]  # fixtures
 

@@ -13,7 +13,7 @@ from urllib.parse import urlsplit
 import pytest
 
 from kvorum.console import connections, server
-from tests.certificates import Certificates
+from tests.support.certificates import Certificates
 
 WAIT_S = 30.0
 Streams = tuple[asyncio.StreamReader, asyncio.StreamWriter]

@@ -8,7 +8,7 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from kvorum import Etcd
-from tests.servers import Server, start_server
+from tests.support.servers import Server, start_server
 
 PEER_URL = "http://127.0.0.1:1"
 FLAGS = [f"--initial-advertise-peer-urls={PEER_URL}", f"--initial-cluster=m1={PEER_URL}"]

@@ -6,7 +6,7 @@ from pathlib import Path
 
 from kvorum.config.flags import FLAGS
 from kvorum.config.gates import GATES
-from tests.programs import run_python
+from tests.support.programs import run_python
 
 ROOT = Path(__file__).parents[2]
 PAGE = ROOT / "docs" / "configuration.md"

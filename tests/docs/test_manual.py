@@ -8,9 +8,9 @@ from pathlib import Path
 
 import pytest
 
-from tests.cases import for_each
-from tests.runbook import manual_operator
-from tests.runbook.transcript import DOCS, PROCEDURE_PAGES, matches, steps_of
+from tests.support.cases import for_each
+from tests.support.runbook import manual_operator
+from tests.support.transcript import DOCS, PROCEDURE_PAGES, matches, steps_of
 
 TESTS = Path(__file__).parents[1]
 SHAPE = ("**When:**", "**It worked if**", "**If it did not:**")

@@ -7,9 +7,9 @@ from pathlib import Path
 
 import pytest
 
-from tests.cases import for_each
-from tests.programs import run_python
-from tests.servers import start_server
+from tests.support.cases import for_each
+from tests.support.programs import run_python
+from tests.support.servers import start_server
 
 ROOT = Path(__file__).parents[2]
 GUIDES = [ROOT / "CONTRIBUTING.md", ROOT / "tests" / "README.md"]

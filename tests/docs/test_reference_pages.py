@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.programs import run_program
+from tests.support.programs import run_program
 
 ROOT = Path(__file__).parents[2]
 TOOL = "tools/gen_references.py"

@@ -2,7 +2,7 @@
 
 import pytest
 
-from tests.cases import for_each
+from tests.support.cases import for_each
 
 
 def test_for_each_runs_every_combination_and_names_the_one_that_fails():

@@ -12,7 +12,7 @@ import pytest
 pytestmark = pytest.mark.slow
 
 PRELUDE = """
-import asyncio, signal, threading, pytest, tests.deadline
+import asyncio, signal, threading, pytest, tests.support.deadline
 
 def forever():
     threading.Event().wait()
@@ -44,7 +44,7 @@ def run(folder: Path, source: str) -> subprocess.CompletedProcess[str]:
     inherited = {key: value for key, value in os.environ.items() if not key.startswith("PYTEST_")}
     root = Path(__file__).parents[2]
     return subprocess.run(
-        [sys.executable, "-m", "pytest", "-ptests.deadline", "--deadline=1"],
+        [sys.executable, "-m", "pytest", "-ptests.support.deadline", "--deadline=1"],
         cwd=folder,
         env=inherited | {"PYTHONPATH": str(root), "PYTEST_DISABLE_PLUGIN_AUTOLOAD": "1"},
         capture_output=True,
@@ -65,6 +65,8 @@ def test_hanging_test_fails_and_the_next_runs(tmp_path: Path, hang: str) -> None
 
 def test_hang_that_takes_no_signal_ends_the_process(tmp_path: Path) -> None:
     block = "signal.pthread_sigmask(signal.SIG_BLOCK, [signal.SIGALRM])"
-    done = run(tmp_path, f"tests.deadline.EXIT_AFTER_S = 0.5\ndef test_x(): {block}; forever()")
+    done = run(
+        tmp_path, f"tests.support.deadline.EXIT_AFTER_S = 0.5\ndef test_x(): {block}; forever()"
+    )
     assert done.returncode == 1
     assert "in test_x\n" in done.stderr

@@ -10,8 +10,8 @@ from contextlib import contextmanager
 
 import pytest
 
-from tests.proxy import Link, Proxy
-from tests.requests_on_wire import Head, Requests
+from tests.support.proxy import Link, Proxy
+from tests.support.requests_on_wire import Head, Requests
 
 SENDER = 0xAB
 WAIT_S = 10.0

@@ -33,7 +33,7 @@ def test_forgotten_await(): asyncio.run(forgetful())
 def test_dropped_socket_file_or_coroutine_fails_only_its_own_test(pytester, monkeypatch):
     monkeypatch.setenv("PYTHONPATH", str(Path(__file__).parents[2]))
     pytester.makepyfile(TESTS)
-    plugins = "--disable-plugin-autoload", "-ptests.leaks", "-ptests.costs"
+    plugins = "--disable-plugin-autoload", "-ptests.support.leaks", "-ptests.support.costs"
     output = str(pytester.runpytest_subprocess(*plugins, "-Werror", "--costs=2").stdout)
     blamed = re.findall(r"ERROR at teardown of test_(\w+)", output)
     assert blamed == ["file", "pipe", "fixture", "old_cycle", "forgotten_await"]

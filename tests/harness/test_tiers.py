@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from tests.network.namespace import NOT_HERE, NOT_ROOT
+from tests.support.network.namespace import NOT_HERE, NOT_ROOT
 
 pytest_plugins = ["pytester"]
 
@@ -27,12 +27,12 @@ def test_kinds(kinds): pass
 
 def run(pytester: pytest.Pytester, source: str, *options: str) -> pytest.HookRecorder:
     pytester.makepyfile(f"import pytest\n{source}\n")
-    return pytester.inline_run("--disable-plugin-autoload", "-ptests.tiers", *options)
+    return pytester.inline_run("--disable-plugin-autoload", "-ptests.support.tiers", *options)
 
 
 @pytest.fixture(autouse=True)
 def no_outer_test(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("tests.tiers._running", [])
+    monkeypatch.setattr("tests.support.tiers._running", [])
 
 
 @pytest.mark.parametrize(
@@ -74,6 +74,6 @@ def test_skip_is_allowed_for_a_kernel_limit_but_not_for_lack_of_root(pytester, r
 
 
 def test_stock_binary_in_the_fast_tier_fails(pytester):
-    source = "from tests.stock import require_stock\ndef test_x(): require_stock('3.6')"
+    source = "from tests.support.stock import require_stock\ndef test_x(): require_stock('3.6')"
     (failure,) = run(pytester, source).getfailures()
     assert "needs stock etcd 3.6: mark it `integration`" in str(failure.longrepr)

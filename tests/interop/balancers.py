@@ -10,8 +10,8 @@ from pathlib import Path
 
 import pytest
 
-from tests.servers import STOP_DEADLINE_S, free_port
-from tests.waiting import wait_until
+from tests.support.servers import STOP_DEADLINE_S, free_port
+from tests.support.waiting import wait_until
 
 NGINX = """
 daemon off;

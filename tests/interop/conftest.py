@@ -1,25 +1,12 @@
 """Fixtures of the comparisons with stock etcd."""
 
-from collections.abc import Iterator
-
 import pytest
 
-from tests.certificates import Certificates
-from tests.interop.params import stock_versions
-from tests.servers import Server, start_server
-from tests.stock import BinDir, require_stock
+from tests.support.fixtures import certificates, server
+from tests.support.params import stock_versions
+from tests.support.stock import BinDir, require_stock
 
-
-@pytest.fixture(scope="module")
-def certificates(tmp_path_factory: pytest.TempPathFactory) -> Certificates:
-    return Certificates(tmp_path_factory.mktemp("certificates"))
-
-
-@pytest.fixture(scope="module")
-def server() -> Iterator[Server]:
-    """A member with default settings, which the tests of a file share."""
-    with start_server() as started:
-        yield started
+__all__ = ["certificates", "server"]  # fixtures
 
 
 @pytest.fixture(scope="module", params=stock_versions("3.4", "3.5"))

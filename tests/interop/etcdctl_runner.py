@@ -19,8 +19,8 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 
 from tests.interop.etcdctl_steps import DEAD_ENDPOINT, Script, Step
-from tests.servers import server_environment
-from tests.waiting import wait_until
+from tests.support.servers import server_environment
+from tests.support.waiting import wait_until
 
 STEP_DEADLINE_S = 60.0
 

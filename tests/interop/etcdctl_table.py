@@ -13,7 +13,7 @@ from tests.interop.etcdctl_table_maintenance import MAINTENANCE
 from tests.interop.etcdctl_table_txn import TXN
 from tests.interop.etcdctl_table_users import AUTHENTICATION, ROLES, USERS
 from tests.interop.etcdctl_table_watch import LEASES, WATCH, WATCH_INTERACTIVE
-from tests.interop.params import extended
+from tests.support.params import extended
 
 __all__ = ["AUTH", "AUTH_SETUP", "SCRIPTS", "TLS", "Script", "Step", "in_integration"]
 

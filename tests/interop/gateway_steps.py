@@ -8,7 +8,7 @@ import re
 from collections.abc import Sequence
 from dataclasses import dataclass, field
 
-from tests.servers import Server
+from tests.support.servers import Server
 
 ANSWER_S = 15.0
 

@@ -16,8 +16,8 @@ from kvorum.embed.bootstrap import initial_cluster
 from kvorum.embed.startup_log import start_fields
 from kvorum.errors import ConfigError
 from kvorum.logs.logger import Event, Logger
-from tests.servers import free_port
-from tests.stock import require_stock
+from tests.support.servers import free_port
+from tests.support.stock import require_stock
 
 START_S_MAX = 30
 _STARTED = ("now serving peer/client/metrics", "ready to serve client requests")

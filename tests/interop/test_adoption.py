@@ -17,8 +17,9 @@ from kvorum.datadir.wal_version import V3_4
 from kvorum.errors import ConfigError
 from kvorum.logs.logger import NO_LOG
 from kvorum.server.bootstrap import open_member
-from tests.cluster import start_cluster
-from tests.interop.adoption import (
+from tests.support.clients import put_for_sure
+from tests.support.cluster import start_cluster
+from tests.support.interop.adoption import (
     STOCK_FLAGS,
     Client,
     State,
@@ -31,18 +32,17 @@ from tests.interop.adoption import (
     state_of,
     write,
 )
-from tests.interop.backups import stock_restore
-from tests.interop.clients import put_for_sure
-from tests.interop.params import extended
-from tests.servers import (
+from tests.support.interop.backups import stock_restore
+from tests.support.params import extended
+from tests.support.server.members import founding, options_of
+from tests.support.servers import (
     Server,
     free_port,
     server_command,
     start_server,
     under_test_is_stock,
 )
-from tests.stock import require_stock
-from tests.unit.server.members import founding, options_of
+from tests.support.stock import require_stock
 
 pytestmark = [
     pytest.mark.skipif(under_test_is_stock(), reason="stock etcd adopts nothing"),

@@ -8,11 +8,11 @@ from typing import Any
 import pytest
 
 from kvorum.proto import rpc_pb2 as rpc
-from tests.interop.params import extended
-from tests.random_requests import Connection
-from tests.servers import Server, start_server
-from tests.stock import ALONE_FLAGS, require_stock_36
-from tests.waiting import wait_until
+from tests.support.params import extended
+from tests.support.random_requests import Connection
+from tests.support.servers import Server, start_server
+from tests.support.stock import ALONE_FLAGS, require_stock_36
+from tests.support.waiting import wait_until
 
 NONE, NOSPACE, CORRUPT = 0, 1, 2
 GET, ACTIVATE, DEACTIVATE = 0, 1, 2

@@ -12,8 +12,16 @@ from collections.abc import Iterator
 import pytest
 
 from kvorum.proto import rpc_pb2 as rpc
-from tests.interop.auth_matrix import DENIED, LEASES, NOT_LOGGED_IN, Step, Target, put_op, step
-from tests.servers import Server, start_server, under_test_is_stock
+from tests.support.interop.auth_matrix import (
+    DENIED,
+    LEASES,
+    NOT_LOGGED_IN,
+    Step,
+    Target,
+    put_op,
+    step,
+)
+from tests.support.servers import Server, start_server, under_test_is_stock
 
 
 @pytest.fixture(scope="module")

@@ -14,12 +14,12 @@ from kvorum.client import Client, TlsOptions
 from kvorum.errors import PermissionDeniedError
 from kvorum.proto import rpc_pb2 as rpc
 from kvorum.tls.authority import Usage
-from tests.certificates import Certificates, Pair
-from tests.interop.auth_matrix import CALLERS, PASSWORD, Step, Target, steps
 from tests.interop.test_auth_matrix import Answers, differences
-from tests.servers import Server, free_port, start_server
-from tests.stock import require_stock_35, require_stock_36
-from tests.waiting import wait_until
+from tests.support.certificates import Certificates, Pair
+from tests.support.interop.auth_matrix import CALLERS, PASSWORD, Step, Target, steps
+from tests.support.servers import Server, free_port, start_server
+from tests.support.stock import require_stock_35, require_stock_36
+from tests.support.waiting import wait_until
 
 UNKNOWN = "unknown"
 NAMES = {name: CALLERS.index(name) for name in ("nobody", "reader", "both")} | {UNKNOWN: 0, "": 1}

@@ -13,11 +13,11 @@ from cryptography.hazmat.primitives.serialization import Encoding, PublicFormat
 
 from kvorum.proto import election_pb2 as election
 from kvorum.proto import rpc_pb2 as rpc
-from tests.cluster import start_cluster
-from tests.interop.auth_matrix import Step, Target, secured, step
-from tests.interop.params import extended
 from tests.interop.test_auth_fixes import get
-from tests.unit.auth.key_files import key_of
+from tests.support.auth.key_files import key_of
+from tests.support.cluster import start_cluster
+from tests.support.interop.auth_matrix import Step, Target, secured, step
+from tests.support.params import extended
 
 _LEADER = Step(
     "Election/Leader",

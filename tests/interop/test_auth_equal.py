@@ -15,12 +15,12 @@ import pytest
 
 from kvorum.auth.permissions import is_range
 from kvorum.proto.auth_pb2 import Permission, UserAddOptions
-from tests.interop.backups import rows_of
-from tests.interop.params import extended, stock_versions
-from tests.random_requests import Connection, Refused
-from tests.seeds import SEED
-from tests.servers import start_server
-from tests.stock import require_stock_34, require_stock_35, require_stock_36
+from tests.support.interop.backups import rows_of
+from tests.support.params import extended, stock_versions
+from tests.support.random_requests import Connection, Refused
+from tests.support.seeds import SEED
+from tests.support.servers import start_server
+from tests.support.stock import require_stock_34, require_stock_35, require_stock_36
 
 STEPS = 300
 

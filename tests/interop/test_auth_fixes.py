@@ -15,9 +15,8 @@ import pytest
 
 from kvorum.proto import rpc_pb2 as rpc
 from kvorum.proto.auth_pb2 import Permission
-from tests.cluster import Cluster, start_cluster, start_member
-from tests.compat.releases import TODAY
-from tests.interop.auth_matrix import (
+from tests.support.cluster import Cluster, start_cluster, start_member
+from tests.support.interop.auth_matrix import (
     BAD_TOKEN,
     DENIED,
     NOT_LOGGED_IN,
@@ -27,7 +26,8 @@ from tests.interop.auth_matrix import (
     secured,
     step,
 )
-from tests.waiting import wait_until
+from tests.support.releases import TODAY
+from tests.support.waiting import wait_until
 
 DEADLINE_S = 30.0
 STATUS = step("Auth/AuthStatus", rpc.AuthStatusRequest(), lambda status: status.authRevision)

@@ -7,7 +7,7 @@ from functools import cache
 import pytest
 
 from kvorum.proto import rpc_pb2 as rpc
-from tests.interop.auth_matrix import (
+from tests.support.interop.auth_matrix import (
     CALLERS,
     EXPIRED,
     NO_TOKEN,
@@ -17,7 +17,7 @@ from tests.interop.auth_matrix import (
     secured,
     steps,
 )
-from tests.waiting import wait_until
+from tests.support.waiting import wait_until
 
 TTL_S = 3
 TOKENS = 100

@@ -7,13 +7,13 @@ from pathlib import Path
 import pytest
 
 from kvorum.proto import rpc_pb2 as rpc
-from tests.cluster import start_member
-from tests.interop.auth_matrix import DENIED, PASSWORD, Target, secured, step
-from tests.interop.params import extended
-from tests.programs import run_program
-from tests.runbook.commands import etcdutl_output, output_of
-from tests.servers import Server, server_command
-from tests.stock import require_stock
+from tests.support.cluster import start_member
+from tests.support.commands import etcdutl_output, output_of
+from tests.support.interop.auth_matrix import DENIED, PASSWORD, Target, secured, step
+from tests.support.params import extended
+from tests.support.programs import run_program
+from tests.support.servers import Server, server_command
+from tests.support.stock import require_stock
 
 READ, HIDDEN = (step("KV/Range", rpc.RangeRequest(key=key)) for key in (b"a1", b"b1"))
 

@@ -13,13 +13,13 @@ from kvorum.proto.kv_pb2 import KeyValue
 from kvorum.storage.batch import Batch
 from kvorum.storage.bbolt.engine import Engine
 from kvorum.storage.buckets import BUCKETS, KEY
-from tests.cluster import start_member
-from tests.programs import run_program
-from tests.robustness.calls import Calls
-from tests.seeds import seeds
-from tests.stock import require_bbolt
-from tests.unit.storage.bbolt import forge
-from tests.unit.storage.bbolt.model import Model, check_shape, contents_of
+from tests.support.calls import Calls
+from tests.support.cluster import start_member
+from tests.support.programs import run_program
+from tests.support.seeds import seeds
+from tests.support.stock import require_bbolt
+from tests.support.storage.bbolt import forge
+from tests.support.storage.bbolt.model import Model, check_shape, contents_of
 
 
 def go_turn(path, batches, *flags):

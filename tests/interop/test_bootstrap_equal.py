@@ -11,10 +11,10 @@ from pathlib import Path
 
 import pytest
 
-from tests.cluster import Cluster, command_of, start_cluster
-from tests.interop.params import extended
-from tests.runbook.commands import output_of
-from tests.servers import Server, free_port
+from tests.support.cluster import Cluster, command_of, start_cluster
+from tests.support.commands import output_of
+from tests.support.params import extended
+from tests.support.servers import Server, free_port
 
 TOLD = {"failed to start etcd", "discovery failed", "failed to start"}
 JOINS = "--initial-cluster-state=existing"

@@ -14,12 +14,12 @@ from google.protobuf.message import DecodeError
 from kvorum.proto import capabilities
 from kvorum.proto.raft_internal_pb2 import InternalRaftRequest
 from kvorum.proto.versions import parse_version
-from tests.cluster import start_cluster
-from tests.interop.params import stock_versions
-from tests.random_requests import LEASES, Connection, Refused, Requests
-from tests.seeds import seeds
-from tests.stock import require_stock
-from tests.waiting import wait_until
+from tests.support.cluster import start_cluster
+from tests.support.params import stock_versions
+from tests.support.random_requests import LEASES, Connection, Refused, Requests
+from tests.support.seeds import seeds
+from tests.support.stock import require_stock
+from tests.support.waiting import wait_until
 
 GRANTS = {"app": {b"a": "READWRITE", b"r": "READ"}, "other": {b"a": "READWRITE", b"s": "WRITE"}}
 STEPS = 250

@@ -6,58 +6,18 @@ A member forgets the tokens of a user whose password is changed, and all of them
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncIterator
-from contextlib import asynccontextmanager
 
 import pytest
 
-from kvorum.client import Client, ClientOptions, Watcher, prefix_range
+from kvorum.client import Client
 from kvorum.errors import AuthFailedError, PermissionDeniedError, UserEmptyError
-from kvorum.proto.auth_pb2 import Permission
-from tests.certificates import Certificates
-from tests.cluster import start_member
-from tests.interop.params import extended
-from tests.servers import Server
+from tests.support.certificates import Certificates
+from tests.support.params import extended
+from tests.support.users import DEADLINE_S, ann, member_with_users, next_value
 
 KINDS = ("stock3.5", extended("stock3.6"), extended("kvorum3.5"), "kvorum")
 pytestmark = pytest.mark.parametrize("kind", KINDS)
-DEADLINE_S = 60.0
 LEASE_S = 3600
-
-
-@asynccontextmanager
-async def member_with_users(kind: str, *more: str) -> AsyncIterator[tuple[Server, Client]]:
-    """A member, and a client of its root; `ann` may read and write what begins with `a`."""
-    with start_member(kind, "--bcrypt-cost=4", *more) as server:
-        async with client_of(server, "root") as root:
-            auth = root.auth
-            await auth.user_add("root", "pw")
-            await auth.user_add("ann", "pw")
-            await auth.role_add("r")
-            await auth.role_grant_permission("r", Permission.READWRITE, *prefix_range(b"a"))
-            await auth.user_grant_role("ann", "r")
-            await auth.role_add("root")
-            await auth.user_grant_role("root", "root")
-            await auth.enable()
-            yield server, root
-
-
-def client_of(server: Server, user: str) -> Client:
-    options = ClientOptions(timeout_s=DEADLINE_S)  # a busy machine is no failure here
-    return Client([server.target], user=user, password="pw", options=options)
-
-
-def ann(server: Server) -> Client:
-    return client_of(server, "ann")
-
-
-async def next_value(watcher: Watcher) -> bytes:
-    """Of the next event."""
-    async with asyncio.timeout(DEADLINE_S):
-        while True:
-            response = await anext(watcher)
-            if response.events:
-                return response.events[0].kv.value
 
 
 async def test_client_reauthenticates_when_token_is_invalidated(kind: str) -> None:

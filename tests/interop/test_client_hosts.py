@@ -13,10 +13,10 @@ import pytest
 
 from kvorum import Etcd
 from tests.interop.balancers import start_listener
-from tests.interop.packages import needs
-from tests.interop.params import extended
-from tests.servers import free_port, server_environment, start_server
-from tests.waiting import wait_until
+from tests.support.packages import needs
+from tests.support.params import extended
+from tests.support.servers import free_port, server_environment, start_server
+from tests.support.waiting import wait_until
 
 WAIT_S = 60.0
 

@@ -14,10 +14,10 @@ import pytest
 from kvorum import AsyncEtcd, Etcd, Event, LockLostError, LockTimeoutError
 from kvorum.client import Client, ClientOptions, PrefixCache
 from kvorum.errors import LeaseNotFoundError
-from tests.cluster import start_cluster, start_member
 from tests.interop.balancers import start_balancer
-from tests.interop.params import extended
-from tests.waiting import async_wait_until, wait_until
+from tests.support.cluster import start_cluster, start_member
+from tests.support.params import extended
+from tests.support.waiting import async_wait_until, wait_until
 
 WAIT_S = 60.0
 

@@ -10,11 +10,11 @@ import grpc
 import pytest
 
 from kvorum.proto import rpc_pb2 as rpc
-from tests.cluster import Cluster, start_cluster
-from tests.interop.params import extended
-from tests.robustness.calls import Calls
-from tests.runbook.commands import etcdctl
-from tests.waiting import wait_until
+from tests.support.calls import Calls
+from tests.support.cluster import Cluster, start_cluster
+from tests.support.commands import etcdctl
+from tests.support.params import extended
+from tests.support.waiting import wait_until
 
 DEADLINE_S = 60.0
 CALL_S = 20.0

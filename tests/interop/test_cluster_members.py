@@ -8,12 +8,12 @@ import grpc
 import pytest
 
 from kvorum.proto import rpc_pb2 as rpc
-from tests.cluster import Cluster, is_kvorum, start_cluster
-from tests.interop.params import extended
-from tests.robustness.calls import Calls
-from tests.runbook.commands import etcdctl
-from tests.servers import Server, free_port
-from tests.waiting import wait_until
+from tests.support.calls import Calls
+from tests.support.cluster import Cluster, is_kvorum, start_cluster
+from tests.support.commands import etcdctl
+from tests.support.params import extended
+from tests.support.servers import Server, free_port
+from tests.support.waiting import wait_until
 
 HEALTHY_S = 60.0
 """Strict checks want every member to have been connected for 5 s."""

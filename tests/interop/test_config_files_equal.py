@@ -15,9 +15,9 @@ from kvorum.config.file import NO_KEYS
 from kvorum.config.flag import Flag
 from kvorum.config.flags import FLAGS
 from kvorum.option import Kind, Section
-from tests.interop.params import extended
 from tests.interop.settings import Verdict, is_documented, of_kvorum, of_stock, own_urls
-from tests.seeds import seeds
+from tests.support.params import extended
+from tests.support.seeds import seeds
 
 OWN = {"etcd-version", "git-sha", "go-version", "max-cpu-set", "max-cpu-available"}
 NUMBERS = {Kind.UINT, Kind.UINT64, Kind.UINT32, Kind.INT, Kind.INT64}

@@ -11,11 +11,11 @@ from kvorum.errors import ConfigError
 from kvorum.option import Kind
 from kvorum.proto.flag_versions import is_file_key
 from kvorum.proto.versions import Version
-from tests.interop.params import extended
 from tests.interop.settings import of_kvorum, of_stock, own_urls
 from tests.interop.test_config_files_equal import NUMBERS, SETTINGS, compare
 from tests.interop.test_config_rewrites import documents, write
-from tests.seeds import seeds
+from tests.support.params import extended
+from tests.support.seeds import seeds
 
 ODD = (
     *(None, "", " ", ",", [], [""], [" "], [None], [[]], {}, 0, "0", "00", 300, "300", "-300"),

@@ -15,8 +15,8 @@ from kvorum.config.flag import Flag
 from kvorum.config.retired import flags_of
 from kvorum.option import Kind
 from kvorum.proto.versions import server_version
-from tests.interop.params import extended
-from tests.stock import require_stock
+from tests.support.params import extended
+from tests.support.stock import require_stock
 
 URL = "http://127.0.0.1:1"
 WRITTEN: Mapping[Kind, object] = {

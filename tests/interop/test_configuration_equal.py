@@ -9,7 +9,7 @@ from typing import Any
 import pytest
 
 from kvorum.config.deprecated import DEPRECATED
-from tests.servers import free_port, start_server
+from tests.support.servers import free_port, start_server
 
 SAMPLE = """
 name: default

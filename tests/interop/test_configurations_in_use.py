@@ -10,11 +10,11 @@ from pathlib import Path
 
 import pytest
 
-from tests.bare_clients import Http1, tls_context
-from tests.certificates import Certificates
-from tests.programs import start_program
-from tests.servers import free_port, server_command
-from tests.waiting import wait_until
+from tests.support.bare_clients import Http1, tls_context
+from tests.support.certificates import Certificates
+from tests.support.programs import start_program
+from tests.support.servers import free_port, server_command
+from tests.support.waiting import wait_until
 
 KUBEADM = """
 --name=m --data-dir={data} --snapshot-count=10000 --initial-cluster=m=https://{peer}

@@ -13,11 +13,11 @@ import pytest
 
 from kvorum.ops.command_line import is_kvorum
 from kvorum.ops.upgrade.process_lookup import Process
-from tests.cluster import start_cluster
-from tests.network.namespace import why_not
-from tests.programs import run_program
-from tests.servers import Server, free_port, server_environment, start_server
-from tests.stock import require_stock
+from tests.support.cluster import start_cluster
+from tests.support.network.namespace import why_not
+from tests.support.programs import run_program
+from tests.support.servers import Server, free_port, server_environment, start_server
+from tests.support.stock import require_stock
 
 
 def etcdctl(server: Server, *words: str) -> str:

@@ -6,11 +6,11 @@ from collections.abc import Iterator
 
 import pytest
 
-from tests.cluster import start_cluster
-from tests.interop.params import extended
-from tests.robustness.calls import Calls
-from tests.servers import start_server
-from tests.waiting import wait_until
+from tests.support.calls import Calls
+from tests.support.cluster import start_cluster
+from tests.support.params import extended
+from tests.support.servers import start_server
+from tests.support.waiting import wait_until
 
 TOKEN = "6c007a14875d53d9bf0ef5a6fc0257c817f0fb83"
 

@@ -11,9 +11,9 @@ from typing import Any
 
 import pytest
 
-from tests.cluster import Cluster
-from tests.interop.params import extended
-from tests.servers import start_server
+from tests.support.cluster import Cluster
+from tests.support.params import extended
+from tests.support.servers import start_server
 
 
 @pytest.fixture

@@ -7,9 +7,9 @@ from collections import Counter
 from random import Random
 
 from kvorum.client import Client, ClientOptions, parse_endpoint
-from tests.seeds import seeds
-from tests.servers import start_server
-from tests.stock import require_stock
+from tests.support.seeds import seeds
+from tests.support.servers import start_server
+from tests.support.stock import require_stock
 
 SCHEMES = (" ", "", "", "http://", "http://", "HTTP://", "Http://", "http://user:word@", "http://@")
 HOSTS = ("", "127.0.0.1", "[127.0.0.1]", "localhost", "LOCALHOST", "[localhost]", "[]", "0.0.0.0")

@@ -13,7 +13,7 @@ from contextlib import ExitStack
 import pytest
 
 from tests.interop.etcdctl_runner import SAME_IDENTITY
-from tests.servers import Server, free_port, http_request, start_server
+from tests.support.servers import Server, free_port, http_request, start_server
 
 CLIENT, METRICS = "client port", "metrics port"
 METHODS = ("GET", "HEAD", "POST", "PUT", "DELETE", "OPTIONS")

@@ -16,10 +16,10 @@ from pathlib import Path
 import pytest
 
 from kvorum.proto import rpc_pb2 as rpc
-from tests.programs import run_program
-from tests.robustness.calls import Calls
-from tests.stock import BinDir, StockEtcd, require_stock_36, start_stock_etcd
-from tests.waiting import wait_until
+from tests.support.calls import Calls
+from tests.support.programs import run_program
+from tests.support.stock import BinDir, StockEtcd, require_stock_36, start_stock_etcd
+from tests.support.waiting import wait_until
 
 SETTLED_S = 10.0
 FORMS = ("simple", "json", "fields", "table")

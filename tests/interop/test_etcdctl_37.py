@@ -10,9 +10,9 @@ from pathlib import Path
 
 import pytest
 
-from tests.programs import run_program
-from tests.servers import free_port
-from tests.stock import StockEtcd, require_stock, start_stock_etcd
+from tests.support.programs import run_program
+from tests.support.servers import free_port
+from tests.support.stock import StockEtcd, require_stock, start_stock_etcd
 
 pytestmark = pytest.mark.extended
 

@@ -19,13 +19,13 @@ import grpc
 import pytest
 
 from kvorum.proto.rpc_pb2 import MemberAddRequest
-from tests.cluster import Cluster, start_cluster
 from tests.interop.etcdctl_steps import FORMATS
-from tests.programs import run_program
-from tests.robustness.calls import Calls
-from tests.runbook.commands import OURS
-from tests.stock import require_stock_35
-from tests.waiting import wait_until
+from tests.support.calls import Calls
+from tests.support.cluster import Cluster, start_cluster
+from tests.support.commands import OURS
+from tests.support.programs import run_program
+from tests.support.stock import require_stock_35
+from tests.support.waiting import wait_until
 
 KINDS = ("stock3.5", "kvorum3.5")
 MEMBERS_COUNT = 3

@@ -7,11 +7,11 @@ from collections.abc import Iterator
 
 import pytest
 
-from tests.programs import run_program
-from tests.runbook.commands import OURS
-from tests.servers import start_server
-from tests.stock import require_stock_35
-from tests.waiting import wait_until
+from tests.support.commands import OURS
+from tests.support.programs import run_program
+from tests.support.servers import start_server
+from tests.support.stock import require_stock_35
+from tests.support.waiting import wait_until
 
 
 @pytest.fixture(scope="module")

@@ -9,17 +9,17 @@ from contextlib import contextmanager
 
 import pytest
 
-from tests.certificates import Certificates, Pair
-from tests.cluster import start_member
-from tests.dns import name_server
 from tests.interop.etcdctl_runner import SAME_IDENTITY, assert_same, run_script
 from tests.interop.etcdctl_table import AUTH, AUTH_SETUP, TLS
-from tests.interop.params import extended
-from tests.programs import run_program, start_program
-from tests.runbook.commands import OURS
-from tests.servers import Server, free_port
-from tests.stock import require_stock, require_stock_35
-from tests.waiting import wait_until
+from tests.support.certificates import Certificates, Pair
+from tests.support.cluster import start_member
+from tests.support.commands import OURS
+from tests.support.dns import name_server
+from tests.support.params import extended
+from tests.support.programs import run_program, start_program
+from tests.support.servers import Server, free_port
+from tests.support.stock import require_stock, require_stock_35
+from tests.support.waiting import wait_until
 
 KINDS = (extended("stock3.5"), "kvorum3.5")
 """Servers that both clients are compared on: the outputs are those of 3.5."""

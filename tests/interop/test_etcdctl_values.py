@@ -10,11 +10,11 @@ from random import Random
 import pytest
 
 from kvorum.client import Client
-from tests.programs import run_program
-from tests.runbook.commands import OURS
-from tests.seeds import SEED
-from tests.servers import start_server
-from tests.stock import require_stock_35
+from tests.support.commands import OURS
+from tests.support.programs import run_program
+from tests.support.seeds import SEED
+from tests.support.servers import start_server
+from tests.support.stock import require_stock_35
 
 RANDOM_VALUES_COUNT = 200
 HARD_CHARACTERS = 'ab"\\`$<>&\n\t\x00\x7f\xe9\u200b\u65e5\U0001f600\u0301\ufffd\u2028'

@@ -15,9 +15,9 @@ import pytest
 
 from tests.interop.etcdctl_runner import without_usage
 from tests.interop.etcdutl_table import RUNS, Run
-from tests.programs import run_program
-from tests.robustness.calls import Calls
-from tests.stock import BinDir, require_stock_35, start_stock_etcd
+from tests.support.calls import Calls
+from tests.support.programs import run_program
+from tests.support.stock import BinDir, require_stock_35, start_stock_etcd
 
 OURS = {name: (sys.executable, "-m", f"kvorum.cli.{name}") for name in ("etcdutl", "etcdctl")}
 HASH_BYTES = 32

@@ -11,9 +11,9 @@ import signal
 import pytest
 
 from kvorum.storage.bbolt import is_bolt
-from tests.interop.adoption import State, run_as, state_of, write
-from tests.runbook.commands import output_of
-from tests.servers import Server, start_server, under_test_is_stock
+from tests.support.commands import output_of
+from tests.support.interop.adoption import State, run_as, state_of, write
+from tests.support.servers import Server, start_server, under_test_is_stock
 
 pytestmark = pytest.mark.skipif(under_test_is_stock(), reason="stock etcd has one format")
 

@@ -8,11 +8,11 @@ import pytest
 
 from kvorum.embed.forced_start import MARKER
 from kvorum.proto import rpc_pb2 as rpc
-from tests.cluster import Cluster, command_of, start_cluster
-from tests.interop.params import extended
-from tests.robustness.calls import Calls
-from tests.runbook.commands import etcdctl, output_of
-from tests.runbook.ops_cli import FAILED, kvorum
+from tests.support.calls import Calls
+from tests.support.cluster import Cluster, command_of, start_cluster
+from tests.support.commands import etcdctl, output_of
+from tests.support.ops_cli import FAILED, kvorum
+from tests.support.params import extended
 
 GRANT_S = 10.0
 

@@ -9,10 +9,10 @@ import pytest
 
 from kvorum.errors import NoLeaderError
 from kvorum.proto import rpc_pb2 as rpc
-from tests import slow_disk
-from tests.cluster import Cluster
-from tests.robustness.calls import Calls
-from tests.waiting import TIMEOUT_S, wait_until
+from tests.support import slow_disk
+from tests.support.calls import Calls
+from tests.support.cluster import Cluster
+from tests.support.waiting import TIMEOUT_S, wait_until
 
 LEADER, FOLLOWER = 0, 2
 LEASES = 10

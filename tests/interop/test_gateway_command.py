@@ -8,18 +8,18 @@ from pathlib import Path
 import pytest
 
 from kvorum.cli.etcd.gateway import start
-from tests.certificates import Certificates
-from tests.interop.proxy_processes import (
+from tests.interop.test_secured_clients import curl, secured
+from tests.support.certificates import Certificates
+from tests.support.commands import CLIENTS, output_of
+from tests.support.proxy_processes import (
     flag_defaults,
     kvorum_startup_error,
     start_proxy,
     stock_startup_error,
 )
-from tests.interop.test_secured_clients import curl, secured
-from tests.runbook.commands import CLIENTS, output_of
-from tests.servers import free_port, start_server
-from tests.stock import require_stock_35, require_stock_36
-from tests.waiting import wait_until
+from tests.support.servers import free_port, start_server
+from tests.support.stock import require_stock_35, require_stock_36
+from tests.support.waiting import wait_until
 
 
 @pytest.mark.parametrize("stock", [require_stock_35, require_stock_36])

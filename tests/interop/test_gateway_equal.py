@@ -17,8 +17,8 @@ from tests.interop.gateway_table import (
     FlagScript,
     Script,
 )
-from tests.interop.params import extended
-from tests.servers import start_server
+from tests.support.params import extended
+from tests.support.servers import start_server
 
 
 def answers(kind: str, steps: Sequence[Step], flags: Sequence[str]) -> list[tuple[Step, object]]:

@@ -22,23 +22,23 @@ from kvorum.proto.lock_pb2 import LockRequest, LockResponse
 from kvorum.proto.rpc_pb2 import WatchCreateRequest, WatchRequest
 from kvorum.proxy.cache import AGE_S_MAX
 from kvorum.tls.authority import Usage
-from tests.certificates import Certificates
-from tests.cluster import start_cluster
 from tests.interop.etcdctl_runner import SAME_IDENTITY, Outcome, assert_same, run_script
 from tests.interop.etcdctl_table import SCRIPTS, Script
-from tests.interop.params import extended
-from tests.interop.proxy_processes import (
+from tests.support.certificates import Certificates
+from tests.support.client.fakes import Proxy
+from tests.support.cluster import start_cluster
+from tests.support.commands import get
+from tests.support.params import extended
+from tests.support.proxy_processes import (
     ProxyProcess,
     flag_defaults,
     kvorum_startup_error,
     start_proxy,
     stock_startup_error,
 )
-from tests.runbook.commands import get
-from tests.servers import Server, free_port, start_server
-from tests.stock import require_stock_35, require_stock_36
-from tests.unit.client.fakes import Proxy
-from tests.waiting import async_wait_until
+from tests.support.servers import Server, free_port, start_server
+from tests.support.stock import require_stock_35, require_stock_36
+from tests.support.waiting import async_wait_until
 
 DEADLINE_S = 60.0
 LIKE_A_MEMBER = ("--advertise-client-url=", "--max-send-bytes=2097152")

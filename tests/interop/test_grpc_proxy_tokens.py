@@ -12,11 +12,11 @@ import pytest
 from kvorum.client import Client
 from kvorum.client.calls.methods import WATCH
 from kvorum.proto.rpc_pb2 import PutRequest, WatchCreateRequest, WatchRequest
-from tests.interop.proxy_processes import ProxyProcess, start_proxy
 from tests.interop.test_grpc_proxy import DEADLINE_S, SLOW_BYTES, SLOW_EVENTS, watchers_of
-from tests.random_requests import PASSWORD, Connection, jwt_flag
-from tests.servers import Server, start_server
-from tests.waiting import async_wait_until
+from tests.support.proxy_processes import ProxyProcess, start_proxy
+from tests.support.random_requests import PASSWORD, Connection, jwt_flag
+from tests.support.servers import Server, start_server
+from tests.support.waiting import async_wait_until
 
 Site = tuple[Server, ProxyProcess]
 

@@ -10,11 +10,11 @@ import pytest
 from kvorum.client import Client
 from kvorum.client.calls.methods import WATCH
 from kvorum.proto.rpc_pb2 import WatchRequest
-from tests.interop.proxy_processes import start_proxy
 from tests.interop.test_grpc_proxy import DEADLINE_S
-from tests.seeds import seeds
-from tests.servers import Server, free_port
-from tests.stock import require_stock_36
+from tests.support.proxy_processes import start_proxy
+from tests.support.seeds import seeds
+from tests.support.servers import Server, free_port
+from tests.support.stock import require_stock_36
 
 KEYS_COUNT = 30
 

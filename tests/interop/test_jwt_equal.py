@@ -15,11 +15,11 @@ import pytest
 from kvorum.auth.options import METHODS
 from kvorum.clock import unix_ms
 from kvorum.proto import rpc_pb2 as rpc
-from tests.interop.auth_matrix import BAD_TOKEN, PASSWORD, secured, step
-from tests.interop.params import extended
 from tests.interop.test_auth_fixes import STATUS, put
-from tests.seeds import seeds
-from tests.unit.auth.key_files import write_keys
+from tests.support.auth.key_files import write_keys
+from tests.support.interop.auth_matrix import BAD_TOKEN, PASSWORD, secured, step
+from tests.support.params import extended
+from tests.support.seeds import seeds
 
 TOKENS_PER_SEED = 200
 ODD_VALUES = ("null", "true", '"7"', '""', "[]", '["etcd"]', "{}", "1e999", "NaN")

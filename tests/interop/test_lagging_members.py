@@ -16,13 +16,13 @@ from itertools import count
 import pytest
 
 from kvorum.proto import rpc_pb2 as rpc
-from tests.cluster import Cluster, is_kvorum, start_cluster
-from tests.interop.clients import Watching, put_for_sure, put_quickly, use_every_kind_of_write
-from tests.interop.params import extended
-from tests.proxy import Proxy
-from tests.robustness.calls import Calls
-from tests.seeds import SEED
-from tests.waiting import wait_until
+from tests.support.calls import Calls
+from tests.support.clients import Watching, put_for_sure, put_quickly, use_every_kind_of_write
+from tests.support.cluster import Cluster, is_kvorum, start_cluster
+from tests.support.params import extended
+from tests.support.proxy import Proxy
+from tests.support.seeds import SEED
+from tests.support.waiting import wait_until
 
 SNAPSHOT_COUNT = 100
 KVORUM_FLAGS = (

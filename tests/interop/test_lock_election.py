@@ -15,12 +15,12 @@ import pytest
 from google.protobuf.message_factory import GetMessageClass
 
 from kvorum.proto import election_pb2 as election
-from tests.programs import start_program
-from tests.random_requests import METHODS
-from tests.runbook.commands import etcdctl_command, output_of
-from tests.servers import Server, start_server
-from tests.stock import ALONE_FLAGS
-from tests.waiting import wait_until
+from tests.support.commands import etcdctl_command, output_of
+from tests.support.programs import start_program
+from tests.support.random_requests import METHODS
+from tests.support.servers import Server, start_server
+from tests.support.stock import ALONE_FLAGS
+from tests.support.waiting import wait_until
 
 DEADLINE_S = 60.0
 STOCK_CLIENTS = ("stock3.5", "stock3.4")

@@ -16,14 +16,14 @@ from pathlib import Path
 
 import pytest
 
-from tests.cluster import Cluster, is_kvorum, start_cluster
-from tests.interop.params import extended
-from tests.interop.proxy_processes import start_proxy
 from tests.interop.third_party.go_program import build
-from tests.random_requests import PASSWORD, Connection, Refused, jwt_flag
-from tests.servers import free_port
-from tests.stock import require_stock
-from tests.waiting import wait_until
+from tests.support.cluster import Cluster, is_kvorum, start_cluster
+from tests.support.params import extended
+from tests.support.proxy_processes import start_proxy
+from tests.support.random_requests import PASSWORD, Connection, Refused, jwt_flag
+from tests.support.servers import free_port
+from tests.support.stock import require_stock
+from tests.support.waiting import wait_until
 
 SOURCES = Path(__file__).parent / "third_party" / "go_long_lived"
 STOCK_PROXY = "stock grpc-proxy"

@@ -14,11 +14,11 @@ from dataclasses import dataclass, field
 import pytest
 
 from kvorum.proto import rpc_pb2 as rpc
-from tests.cluster import start_cluster
 from tests.interop.etcdctl_runner import SAME_IDENTITY
-from tests.robustness.calls import Calls
-from tests.servers import Server, start_server
-from tests.waiting import wait_until
+from tests.support.calls import Calls
+from tests.support.cluster import start_cluster
+from tests.support.servers import Server, start_server
+from tests.support.waiting import wait_until
 
 EXTENSIVE = "--metrics=extensive"
 _LABEL = re.compile(r'(\w+)="([^"]*)"')

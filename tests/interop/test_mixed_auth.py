@@ -11,14 +11,14 @@ import pytest
 
 from kvorum.proto import rpc_pb2 as rpc
 from kvorum.proto.auth_pb2 import Permission
-from tests.cluster import Cluster, start_cluster
-from tests.interop.auth_matrix import DENIED, LEASES, Step, Target, step
-from tests.interop.backups import rows_of
-from tests.interop.params import extended
-from tests.programs import run_program
-from tests.robustness.calls import Calls
-from tests.stock import require_stock_35
-from tests.waiting import wait_until
+from tests.support.calls import Calls
+from tests.support.cluster import Cluster, start_cluster
+from tests.support.interop.auth_matrix import DENIED, LEASES, Step, Target, step
+from tests.support.interop.backups import rows_of
+from tests.support.params import extended
+from tests.support.programs import run_program
+from tests.support.stock import require_stock_35
+from tests.support.waiting import wait_until
 
 STOCK = 2
 KINDS = ("kvorum3.5", "kvorum3.5", "stock3.5")

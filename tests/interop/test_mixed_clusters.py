@@ -14,11 +14,11 @@ from contextlib import ExitStack
 import pytest
 
 from kvorum.proto.rpc_pb2 import CompactionRequest, HashKVRequest
-from tests.cluster import Cluster, is_kvorum, start_cluster
-from tests.interop.clients import Watching, put_for_sure, use_every_kind_of_write
-from tests.interop.params import extended
-from tests.robustness.calls import DEADLINE_S, Calls
-from tests.waiting import wait_until
+from tests.support.calls import DEADLINE_S, Calls
+from tests.support.clients import Watching, put_for_sure, use_every_kind_of_write
+from tests.support.cluster import Cluster, is_kvorum, start_cluster
+from tests.support.params import extended
+from tests.support.waiting import wait_until
 
 WRITES = 40
 

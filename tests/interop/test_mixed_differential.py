@@ -14,11 +14,11 @@ import pytest
 from kvorum.errors import KeyNotFoundError
 from kvorum.mvcc.txn_envelope import check_no_reuse_after_delete
 from kvorum.proto.rpc_pb2 import TxnRequest
-from tests.cluster import is_kvorum, start_cluster
-from tests.interop.params import extended
-from tests.random_requests import LEASES, Connection, Refused, Requests, jwt_flag
-from tests.seeds import seeds
-from tests.waiting import wait_until
+from tests.support.cluster import is_kvorum, start_cluster
+from tests.support.params import extended
+from tests.support.random_requests import LEASES, Connection, Refused, Requests, jwt_flag
+from tests.support.seeds import seeds
+from tests.support.waiting import wait_until
 
 CLIENTS, STEPS = 3, 350
 GRANTS = {

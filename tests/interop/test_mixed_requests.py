@@ -7,10 +7,10 @@ import contextlib
 import grpc
 
 from kvorum.proto.rpc_pb2 import PutRequest
-from tests.cluster import start_cluster
-from tests.odd_requests import nested_txn, odd_requests, send, unknown_groups
-from tests.robustness.calls import Calls
-from tests.seeds import SEED
+from tests.support.calls import Calls
+from tests.support.cluster import start_cluster
+from tests.support.odd_requests import nested_txn, odd_requests, send, unknown_groups
+from tests.support.seeds import SEED
 
 KINDS = ("kvorum3.5", "stock3.5", "kvorum3.5")
 STOCK = 1

@@ -15,8 +15,6 @@ import pytest
 
 from kvorum.peer.buffer import block_of
 from kvorum.proto.raftpb import Message
-from tests.cluster import Cluster, start_cluster
-from tests.interop.params import stock_versions
 from tests.interop.peer_rows import (
     SENDER,
     SHARED,
@@ -25,10 +23,12 @@ from tests.interop.peer_rows import (
     Row,
     heartbeat,
 )
-from tests.robustness.calls import Calls
-from tests.runbook.commands import etcdctl
-from tests.servers import Server
-from tests.waiting import wait_until
+from tests.support.calls import Calls
+from tests.support.cluster import Cluster, start_cluster
+from tests.support.commands import etcdctl
+from tests.support.params import stock_versions
+from tests.support.servers import Server
+from tests.support.waiting import wait_until
 
 ANSWER_S = 10.0
 STOCK, OURS = 0, 1

@@ -14,10 +14,10 @@ import pytest
 
 from kvorum.auth.permissions import UserPermissions
 from kvorum.proto.auth_pb2 import Permission
-from tests.cluster import start_cluster, start_member
-from tests.interop.params import stock_versions
-from tests.random_requests import PASSWORD, Connection, Refused
-from tests.seeds import SEED
+from tests.support.cluster import start_cluster, start_member
+from tests.support.params import stock_versions
+from tests.support.random_requests import PASSWORD, Connection, Refused
+from tests.support.seeds import SEED
 
 USERS, PERMISSIONS_MAX, ASKED = 10, 12, 40
 KEYS = [*(bytes([letter]) for letter in range(ord("a"), ord("z") + 1)), b"a\0", b"c1", b"m\xff"]

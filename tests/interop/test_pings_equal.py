@@ -5,10 +5,10 @@ from __future__ import annotations
 import pytest
 
 from kvorum.http2 import frames
-from tests.bare_clients import Http2, tls_context
-from tests.certificates import Certificates
-from tests.interop.proxy_processes import start_proxy
-from tests.servers import free_port, start_server
+from tests.support.bare_clients import Http2, tls_context
+from tests.support.certificates import Certificates
+from tests.support.proxy_processes import start_proxy
+from tests.support.servers import free_port, start_server
 
 PINGS = 8
 

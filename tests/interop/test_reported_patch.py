@@ -8,9 +8,9 @@ from pathlib import Path
 import pytest
 
 from kvorum.errors import CompactedError
-from tests.cluster import start_cluster, start_member
-from tests.interop.params import extended
-from tests.random_requests import Connection, jwt_flag
+from tests.support.cluster import start_cluster, start_member
+from tests.support.params import extended
+from tests.support.random_requests import Connection, jwt_flag
 
 KINDS = ["kvorum3.4", "kvorum3.5", extended("stock3.5")]
 QUICK = "--bcrypt-cost=4"

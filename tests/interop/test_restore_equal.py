@@ -12,12 +12,12 @@ from kvorum.datadir.restore import RestoreOptions, restore
 from kvorum.datadir.status import snapshot_status
 from kvorum.datadir.verify import verify_data_dir
 from kvorum.logs.logger import NO_LOG
-from tests.interop.backups import data_rows, rows_of, run, seen, stock_restore, stock_status
-from tests.robustness.calls import Calls
-from tests.runbook.commands import etcdutl_output
-from tests.servers import Server, free_port, start_server
-from tests.stock import BinDir, StockEtcd, require_stock_35, start_stock_etcd
-from tests.unit.datadir.files import make_snapshot
+from tests.support.calls import Calls
+from tests.support.commands import etcdutl_output
+from tests.support.datadir.files import make_snapshot
+from tests.support.interop.backups import data_rows, rows_of, run, seen, stock_restore, stock_status
+from tests.support.servers import Server, free_port, start_server
+from tests.support.stock import BinDir, StockEtcd, require_stock_35, start_stock_etcd
 
 QUOTA = 16_777_216
 BUMP = 1_000_000

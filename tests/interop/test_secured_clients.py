@@ -12,12 +12,12 @@ import pytest
 from cryptography import x509
 from cryptography.hazmat.primitives.serialization import Encoding
 
-from tests.certificates import Certificates, Pair
-from tests.interop.params import extended
-from tests.programs import run_program
-from tests.servers import Server, free_port, start_server
-from tests.stock import require_stock_35
-from tests.waiting import wait_until
+from tests.support.certificates import Certificates, Pair
+from tests.support.params import extended
+from tests.support.programs import run_program
+from tests.support.servers import Server, free_port, start_server
+from tests.support.stock import require_stock_35
+from tests.support.waiting import wait_until
 
 KINDS = ["kvorum", extended("stock3.5"), extended("stock3.6")]
 BOTH = ("http", "https")

@@ -7,15 +7,15 @@ from pathlib import Path
 
 import pytest
 
-from tests.certificates import Certificates, Pair
-from tests.cluster import Cluster, is_kvorum, start_cluster
-from tests.interop.clients import put_quickly, use_every_kind_of_write
-from tests.interop.params import extended
-from tests.robustness.calls import Calls
-from tests.runbook.commands import output_of
-from tests.runbook.writer import Writer
-from tests.servers import free_port
-from tests.waiting import wait_until
+from tests.support.calls import Calls
+from tests.support.certificates import Certificates, Pair
+from tests.support.clients import put_quickly, use_every_kind_of_write
+from tests.support.cluster import Cluster, is_kvorum, start_cluster
+from tests.support.commands import output_of
+from tests.support.params import extended
+from tests.support.runbook.writer import Writer
+from tests.support.servers import free_port
+from tests.support.waiting import wait_until
 
 ARRANGEMENTS = [
     extended(("kvorum3.5", "stock3.5", "stock3.5")),

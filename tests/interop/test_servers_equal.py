@@ -13,10 +13,10 @@ import pytest
 
 from tests.interop.etcdctl_runner import SAME_IDENTITY, Outcome, assert_same, run_script
 from tests.interop.etcdctl_table import SCRIPTS, Script, in_integration
-from tests.interop.params import extended
-from tests.runbook.commands import OURS
-from tests.servers import start_server
-from tests.stock import require_stock_34, require_stock_35
+from tests.support.commands import OURS
+from tests.support.params import extended
+from tests.support.servers import start_server
+from tests.support.stock import require_stock_34, require_stock_35
 
 COSTLY = {"dead-endpoints", "globals", "roles", "users", "watch-interactive"}
 """Scripts that only the extended tier runs: most of their steps vary the syntax of others."""
@@ -75,7 +75,7 @@ def assert_equal(
         script: what they do.
         modern: whether the client is of 3.5 or later.
         tested: kind of the server that `client` calls.
-        server: kind of the stock server (see `tests.servers`).
+        server: kind of the stock server (see `tests.support.servers`).
         version: its version, which the member emulates.
     """
     with ThreadPoolExecutor(2) as pool:

@@ -10,7 +10,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.servers import Server, free_port, server_command, start_server
+from tests.support.servers import Server, free_port, server_command, start_server
 
 TOLD = '"msg":"received signal; shutting down"'
 GO_NAMES = {signal.SIGTERM: "terminated", signal.SIGINT: "interrupt"}

@@ -17,15 +17,15 @@ from kvorum.datadir.hashkv import file_hash_kv
 from kvorum.proto.kv_pb2 import KeyValue
 from kvorum.proto.rpc_pb2 import CompactionRequest
 from kvorum.storage.bbolt import BoltFile
-from tests.interop.backups import run, seen, stock_restore, stock_status
-from tests.interop.params import extended, stock_versions
-from tests.programs import start_program
-from tests.robustness.calls import Calls
-from tests.runbook.commands import OURS, output_of
-from tests.seeds import SEED
-from tests.servers import Server, processes_with, start_server, workers_of
-from tests.stock import BinDir, require_stock_35, start_stock_etcd
-from tests.waiting import wait_until
+from tests.support.calls import Calls
+from tests.support.commands import OURS, output_of
+from tests.support.interop.backups import run, seen, stock_restore, stock_status
+from tests.support.params import extended, stock_versions
+from tests.support.programs import start_program
+from tests.support.seeds import SEED
+from tests.support.servers import Server, processes_with, start_server, workers_of
+from tests.support.stock import BinDir, require_stock_35, start_stock_etcd
+from tests.support.waiting import wait_until
 
 DEADLINE_S = 60.0
 VALUE = b"v" * 3_000

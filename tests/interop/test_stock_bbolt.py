@@ -20,11 +20,11 @@ from hypothesis import strategies as st
 from kvorum.proto.kv_pb2 import KeyValue
 from kvorum.storage.bbolt import BoltFile, BoltLayout
 from kvorum.storage.buckets import BUCKETS
-from tests.programs import run_program
-from tests.robustness.calls import Calls
-from tests.seeds import SEED
-from tests.stock import BinDir, StockEtcd, require_stock_35, start_stock_etcd
-from tests.unit.storage.bbolt.forge import (
+from tests.support.calls import Calls
+from tests.support.programs import run_program
+from tests.support.seeds import SEED
+from tests.support.stock import BinDir, StockEtcd, require_stock_35, start_stock_etcd
+from tests.support.storage.bbolt.forge import (
     Row,
     add_freelist,
     add_pages,

@@ -13,12 +13,12 @@ from kvorum.config.retired import flags_of
 from kvorum.ops.upgrade.stock_files import find_unreadable
 from kvorum.proto.flag_versions import lacks_flag
 from kvorum.proto.versions import parse_version
-from tests.interop.params import extended
 from tests.interop.settings import of_stock, own_urls
 from tests.interop.test_versioned_flags import run_stock
-from tests.seeds import seeds
-from tests.servers import free_port
-from tests.unit.auth.key_files import write_keys
+from tests.support.auth.key_files import write_keys
+from tests.support.params import extended
+from tests.support.seeds import seeds
+from tests.support.servers import free_port
 
 RECIPES = {
     "rsa": "genrsa",

@@ -17,8 +17,8 @@ from kvorum.cli.etcdctl.root import ROOT as ETCDCTL
 from kvorum.cli.etcdutl.root import ROOT as ETCDUTL
 from kvorum.cli.shared.cobra import Group, ResolvedCommand, find, flags_of
 from kvorum.cli.shared.helptext import help_of
-from tests.programs import run_program
-from tests.stock import BinDir, require_stock_36
+from tests.support.programs import run_program
+from tests.support.stock import BinDir, require_stock_36
 
 ROOTS = {"etcdctl": ETCDCTL, "etcdutl": ETCDUTL}
 

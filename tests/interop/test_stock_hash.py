@@ -41,14 +41,19 @@ from kvorum.proto.rpc_pb2 import (
 from kvorum.proto.wire import read_varint
 from kvorum.storage import Backend
 from kvorum.storage.buckets import BUCKETS, KEY
-from tests.interop.backups import rows_of
-from tests.interop.params import extended, stock_versions
-from tests.rows import apply_range, hash_all
-from tests.seeds import SEED
-from tests.stock import require_stock_34, require_stock_35, require_stock_36, start_stock_etcd
-from tests.unit.mvcc.leases import LeaseBook
-from tests.unit.mvcc.stores import put_op, range_op, txn_op
-from tests.unit.mvcc.test_checks import DUPLICATES, NO_DUPLICATES
+from tests.support.interop.backups import rows_of
+from tests.support.mvcc.duplicates import DUPLICATES, NO_DUPLICATES
+from tests.support.mvcc.leases import LeaseBook
+from tests.support.mvcc.stores import put_op, range_op, txn_op
+from tests.support.params import extended, stock_versions
+from tests.support.rows import apply_range, hash_all
+from tests.support.seeds import SEED
+from tests.support.stock import (
+    require_stock_34,
+    require_stock_35,
+    require_stock_36,
+    start_stock_etcd,
+)
 
 STEPS = 350
 LEASES = (71, 72, 73)

@@ -29,8 +29,8 @@ from kvorum.wal.records import (
     parse_record,
 )
 from kvorum.wal.segments import list_segments
-from tests.robustness.calls import Calls
-from tests.stock import BinDir, StockEtcd, start_stock_etcd
+from tests.support.calls import Calls
+from tests.support.stock import BinDir, StockEtcd, start_stock_etcd
 
 PUTS = 40
 

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import pytest
 
-from tests.interop.packages import needs
 from tests.interop.third_party import run_scenario, suite_command
-from tests.servers import Server
+from tests.support.packages import needs
+from tests.support.servers import Server
 
 pytestmark = [pytest.mark.extended, needs("aetcd")]
 

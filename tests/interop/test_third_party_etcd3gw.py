@@ -10,10 +10,10 @@ from collections.abc import Iterator
 
 import pytest
 
-from tests.interop.packages import needs
 from tests.interop.third_party import run_scenario, suite_command
-from tests.programs import run_python
-from tests.servers import Server, start_server
+from tests.support.packages import needs
+from tests.support.programs import run_python
+from tests.support.servers import Server, start_server
 
 pytestmark = [pytest.mark.extended, needs("etcd3gw", "oslotest")]
 

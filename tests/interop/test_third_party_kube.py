@@ -12,10 +12,10 @@ from pathlib import Path
 
 import pytest
 
-from tests.interop.proxy_processes import start_proxy
 from tests.interop.third_party.go_program import build
-from tests.programs import run_program
-from tests.servers import free_port, start_server
+from tests.support.programs import run_program
+from tests.support.proxy_processes import start_proxy
+from tests.support.servers import free_port, start_server
 
 pytestmark = pytest.mark.extended
 

@@ -11,7 +11,7 @@ from pathlib import Path
 import pytest
 
 from tests.interop.third_party import run_scenario
-from tests.servers import Server
+from tests.support.servers import Server
 
 pytestmark = pytest.mark.extended
 

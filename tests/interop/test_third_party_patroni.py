@@ -10,9 +10,9 @@ from typing import Any
 
 import pytest
 
-from tests.interop.packages import needs
 from tests.interop.third_party import run_scenario, suite_command
-from tests.servers import Server, start_server
+from tests.support.packages import needs
+from tests.support.servers import Server, start_server
 
 pytestmark = [pytest.mark.extended, needs("patroni", "psycopg")]
 

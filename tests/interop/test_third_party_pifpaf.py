@@ -10,10 +10,10 @@ from pathlib import Path
 
 import pytest
 
-from tests.interop.packages import needs
-from tests.programs import run_python
-from tests.servers import free_port
-from tests.stock import require_stock_35
+from tests.support.packages import needs
+from tests.support.programs import run_python
+from tests.support.servers import free_port
+from tests.support.stock import require_stock_35
 
 pytestmark = [pytest.mark.extended, needs("pifpaf")]
 

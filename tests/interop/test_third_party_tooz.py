@@ -9,10 +9,10 @@ from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
-from tests.interop.packages import needs
 from tests.interop.third_party import ROOT
-from tests.programs import run_python
-from tests.servers import Server, start_server
+from tests.support.packages import needs
+from tests.support.programs import run_python
+from tests.support.servers import Server, start_server
 
 SUITE_S = 300
 OWN_PASSES = 65

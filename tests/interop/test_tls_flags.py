@@ -11,10 +11,10 @@ import pytest
 from cryptography import x509
 from cryptography.hazmat.primitives.serialization import Encoding
 
-from tests.certificates import Certificates
 from tests.interop.test_secured_clients import BOTH, curl, reaches_member
 from tests.interop.test_secured_clusters import peer_flags
-from tests.servers import READY_DEADLINE_S, Server, start_server
+from tests.support.certificates import Certificates
+from tests.support.servers import READY_DEADLINE_S, Server, start_server
 
 pytestmark = pytest.mark.parametrize(
     "kind", ["kvorum", pytest.param("stock3.6", marks=pytest.mark.soak)]

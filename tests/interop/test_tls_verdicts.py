@@ -20,12 +20,12 @@ import pytest
 
 from kvorum.config.config import Config
 from kvorum.embed.resources import find_start_error
-from tests import chains
-from tests.interop.params import extended
-from tests.seeds import seeds
-from tests.servers import Server, free_port, server_command
-from tests.stock import require_stock
-from tests.waiting import wait_until
+from tests.support import chains
+from tests.support.params import extended
+from tests.support.seeds import seeds
+from tests.support.servers import Server, free_port, server_command
+from tests.support.stock import require_stock
+from tests.support.waiting import wait_until
 
 WAIT_S = 60.0
 IDLE_S = 15.0

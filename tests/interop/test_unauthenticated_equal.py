@@ -16,9 +16,9 @@ import grpc
 import pytest
 
 from kvorum.proto import rpc_pb2 as rpc
-from tests.interop.auth_matrix import ANSWER_S, Step, Target, secured
-from tests.robustness.fuzz.requests import StrangerTarget, text_request
-from tests.servers import Server
+from tests.support.interop.auth_matrix import ANSWER_S, Step, Target, secured
+from tests.support.robustness.fuzz.requests import StrangerTarget, text_request
+from tests.support.servers import Server
 
 NO_USER = "etcdserver: user name is empty"
 OTHER_WORDS = {

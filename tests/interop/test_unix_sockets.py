@@ -6,12 +6,12 @@ from pathlib import Path
 
 import pytest
 
-from tests.certificates import Certificates
-from tests.cluster import start_cluster
-from tests.interop.params import extended
-from tests.robustness.calls import Calls
-from tests.runbook.commands import output_of
-from tests.servers import start_server
+from tests.support.calls import Calls
+from tests.support.certificates import Certificates
+from tests.support.cluster import start_cluster
+from tests.support.commands import output_of
+from tests.support.params import extended
+from tests.support.servers import start_server
 
 STOCK_URL = "unix://m{number}:1"
 """Stock's members find each other by files in the working directory alone."""

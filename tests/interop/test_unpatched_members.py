@@ -6,10 +6,10 @@ import pytest
 
 from kvorum.ops.http_probes import probe_member
 from kvorum.ops.unpatched_members import STRICT_METRIC
-from tests.cluster import command_of, start_cluster, start_member
-from tests.compat.releases import RELEASES
-from tests.random_requests import PASSWORD, Connection, Refused
-from tests.runbook.ops_cli import kvorum
+from tests.support.cluster import command_of, start_cluster, start_member
+from tests.support.ops_cli import kvorum
+from tests.support.random_requests import PASSWORD, Connection, Refused
+from tests.support.releases import RELEASES
 
 CHEAP = "--bcrypt-cost=4"
 GRANTS = {"app": {b"a": "READWRITE"}}

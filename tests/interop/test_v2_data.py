@@ -11,20 +11,15 @@ import pytest
 from kvorum.datadir.export_etcd import export_to_etcd
 from kvorum.errors import ConfigError
 from kvorum.logs.logger import NO_LOG
-from tests.cluster import start_cluster
-from tests.interop.params import extended, stock_versions
-from tests.random_requests import Connection
-from tests.stock import require_stock
-from tests.waiting import wait_until
+from tests.support.cluster import start_cluster
+from tests.support.interop.v2 import v2
+from tests.support.params import extended, stock_versions
+from tests.support.random_requests import Connection
+from tests.support.stock import require_stock
+from tests.support.waiting import wait_until
 
 each_version = pytest.mark.parametrize("version", stock_versions("3.3", "3.5"))
 SKIP_CHECK = "--v2-deprecation=write-only-skip-check"
-
-
-def v2(member, method, data=None):
-    request = urllib.request.Request(f"{member.client_url}/v2/keys/net", data, method=method)
-    with urllib.request.urlopen(request, timeout=30) as response:
-        return json.load(response)["node"].get("value")
 
 
 def start_v2_cluster(version, kvorum_flags=(), stock_flags=()):

@@ -20,11 +20,11 @@ from kvorum.errors import ConfigError
 from kvorum.option import Kind
 from kvorum.proto.flag_versions import REMOVED_FLAGS
 from kvorum.proto.versions import EMULATED_MINORS, parse_version
-from tests.interop.params import extended, stock_versions
 from tests.interop.settings import is_documented, of_kvorum, of_stock, own_urls
-from tests.seeds import seeds
-from tests.servers import free_port
-from tests.stock import require_stock
+from tests.support.params import extended, stock_versions
+from tests.support.seeds import seeds
+from tests.support.servers import free_port
+from tests.support.stock import require_stock
 
 each_version = pytest.mark.parametrize("version", stock_versions(*EMULATED_MINORS))
 NO_SETTINGS = {"config-file", "version"}

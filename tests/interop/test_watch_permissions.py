@@ -16,12 +16,20 @@ from kvorum.errors import PermissionDeniedError, UserEmptyError
 from kvorum.proto import election_pb2 as election
 from kvorum.proto import rpc_pb2 as rpc
 from kvorum.proto.auth_pb2 import Permission
-from tests.bare_clients import Http1
-from tests.cluster import start_member
-from tests.interop.auth_matrix import ANSWER_S, BAD_TOKEN, LEASES, PASSWORD, Target, secured, step
-from tests.interop.proxy_processes import start_proxy
-from tests.random_requests import jwt_flag
-from tests.waiting import wait_until
+from tests.support.bare_clients import Http1
+from tests.support.cluster import start_member
+from tests.support.interop.auth_matrix import (
+    ANSWER_S,
+    BAD_TOKEN,
+    LEASES,
+    PASSWORD,
+    Target,
+    secured,
+    step,
+)
+from tests.support.proxy_processes import start_proxy
+from tests.support.random_requests import jwt_flag
+from tests.support.waiting import wait_until
 
 DENIED = "rpc error: code = PermissionDenied desc = etcdserver: permission denied"
 READ_A = Permission(permType=Permission.READ, key=b"a", range_end=b"b")

@@ -15,17 +15,17 @@ from pathlib import Path
 
 import pytest
 
-from tests.certificates import Certificates
-from tests.kubernetes.control_plane import (
+from tests.support.certificates import Certificates
+from tests.support.kubernetes.control_plane import (
     WAIT_S,
     ControlPlane,
     start_control_plane,
     wait_for_kubernetes,
 )
-from tests.kubernetes.load import start_load
-from tests.runbook.ops_cli import KVORUM, STATE
-from tests.servers import free_port, server_environment
-from tests.stock import require_kubernetes, require_stock
+from tests.support.kubernetes.load import start_load
+from tests.support.ops_cli import KVORUM, STATE
+from tests.support.servers import free_port, server_environment
+from tests.support.stock import require_kubernetes, require_stock
 
 KVORUM_ETCD = Path(sys.executable).with_name("etcd")
 SHOP = "/api/v1/namespaces/shop"

@@ -17,11 +17,15 @@ from kvorum.client import prefix_range
 from kvorum.ops.keys.kubernetes import manifest_of, parse_object
 from kvorum.ops.keys.kubernetes_schema import to_json
 from kvorum.proto.rpc_pb2 import CompactionRequest, RangeRequest
-from tests.kubernetes.control_plane import ControlPlane, start_control_plane, wait_for_kubernetes
-from tests.robustness.calls import Calls
-from tests.runbook.ops_cli import DONE, REFUSED, kvorum
-from tests.seeds import seeds
-from tests.servers import start_server
+from tests.support.calls import Calls
+from tests.support.kubernetes.control_plane import (
+    ControlPlane,
+    start_control_plane,
+    wait_for_kubernetes,
+)
+from tests.support.ops_cli import DONE, REFUSED, kvorum
+from tests.support.seeds import seeds
+from tests.support.servers import start_server
 
 KINDS = yaml.safe_load(Path(__file__).with_name("kinds.yaml").read_text())
 NAMESPACES = "/api/v1/namespaces"

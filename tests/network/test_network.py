@@ -11,10 +11,10 @@ from collections.abc import Iterator
 
 import pytest
 
-from tests.network.namespace import Namespace, why_not
-from tests.network.network import Network, start_network
-from tests.programs import run_program
-from tests.waiting import wait_until
+from tests.support.network.namespace import Namespace, why_not
+from tests.support.network.network import Network, start_network
+from tests.support.programs import run_program
+from tests.support.waiting import wait_until
 
 COUNT = 1000
 BURST = 50

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from random import Random
 
-from tests.network.rules import Counts, Link, Rule
+from tests.support.network.rules import Counts, Link, Rule
 
 COUNT = 10_000
 FULL_BYTES = 1500

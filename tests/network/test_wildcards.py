@@ -11,11 +11,11 @@ import pytest
 from kvorum.cli.kvorum.status_page import status_page
 from kvorum.ops.backup.service.metrics import ServiceMetrics
 from kvorum.rpc.listener import bind
-from tests.certificates import Certificates
-from tests.network.namespace import Namespace, why_not
-from tests.programs import start_program
-from tests.servers import is_healthy, server_command
-from tests.waiting import wait_until
+from tests.support.certificates import Certificates
+from tests.support.network.namespace import Namespace, why_not
+from tests.support.programs import start_program
+from tests.support.servers import is_healthy, server_command
+from tests.support.waiting import wait_until
 
 WILDCARDS = ["0.0.0.0", "[::]"]
 LOOPBACKS = ["127.0.0.1", "::1"]

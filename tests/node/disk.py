@@ -18,7 +18,7 @@ import tempfile
 from pathlib import Path
 
 from tests.node.guest import Guest
-from tests.stock import STOCK
+from tests.support.stock import STOCK
 
 FILES = Path(__file__).with_name("root")
 KUBERNETES = STOCK / "kubernetes/bin"

@@ -13,8 +13,8 @@ import time
 from collections.abc import Callable, Mapping
 from pathlib import Path
 
-from tests.servers import free_port
-from tests.waiting import wait_until
+from tests.support.servers import free_port
+from tests.support.waiting import wait_until
 
 COMMAND_S_MAX = 1800
 KVM = ("-accel", "kvm", "-cpu", "host", "-smp", "2")

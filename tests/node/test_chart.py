@@ -10,11 +10,11 @@ import tarfile
 
 import pytest
 
-from tests.chart.cluster import COREFILE, PAGE
 from tests.node.test_procedures import CONFIGURATION, Node
-from tests.release.containers import ROOT, require_image
-from tests.runbook.transcript import steps_of
-from tests.stock import require_helm
+from tests.support.chart.cluster import COREFILE, PAGE
+from tests.support.release.containers import ROOT, require_image
+from tests.support.stock import require_helm
+from tests.support.transcript import steps_of
 
 pytestmark = pytest.mark.node
 

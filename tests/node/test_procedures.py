@@ -19,9 +19,9 @@ import yaml
 from kvorum.ops.deploy.image_names import release_image_name
 from kvorum.proto.versions import DEFAULT_SERVER_VERSION
 from tests.node.guest import Answers, Guest
-from tests.release.containers import ROOT, require_archive, require_image
-from tests.runbook.backups import object_store
-from tests.runbook.transcript import Step, matches, steps_of
+from tests.support.backups import object_store
+from tests.support.release.containers import ROOT, require_archive, require_image
+from tests.support.transcript import Step, matches, steps_of
 
 pytestmark = pytest.mark.node
 

@@ -4,9 +4,9 @@ from collections.abc import Iterator
 
 import pytest
 
-from tests.cluster import Cluster, start_cluster
-from tests.interop.params import extended
-from tests.realistic.load import Load, start_load
+from tests.support.cluster import Cluster, start_cluster
+from tests.support.params import extended
+from tests.support.realistic.load import Load, start_load
 
 FLAGS = (
     "--election-timeout=2500",  # no elections but those that a test causes

@@ -12,9 +12,9 @@ import pytest
 from kvorum import Etcd
 from kvorum.client import ClientOptions
 from kvorum.errors import UnavailableError
-from tests.cluster import Cluster
-from tests.interop.proxy_processes import start_proxy
-from tests.waiting import wait_until
+from tests.support.cluster import Cluster
+from tests.support.proxy_processes import start_proxy
+from tests.support.waiting import wait_until
 
 TIMEOUT_S = 3
 OPTIONS = ClientOptions(dial_timeout_s=2 * TIMEOUT_S, timeout_s=TIMEOUT_S)

@@ -10,9 +10,9 @@ from pathlib import Path
 import pytest
 
 from kvorum.proto.rpc_pb2 import MemberListRequest
-from tests.cluster import FSYNC_S, ROUND_TRIP_S, host_name, start_cluster
-from tests.interop.params import extended
-from tests.robustness.calls import Calls
+from tests.support.calls import Calls
+from tests.support.cluster import FSYNC_S, ROUND_TRIP_S, host_name, start_cluster
+from tests.support.params import extended
 
 
 @pytest.mark.parametrize("kind", ["kvorum", extended("stock3.6")])

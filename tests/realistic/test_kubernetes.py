@@ -5,10 +5,10 @@ from pathlib import Path
 
 import pytest
 
-from tests.cluster import Cluster
-from tests.kubernetes import load as kubernetes
-from tests.kubernetes.control_plane import start_control_plane
-from tests.realistic.load import Load
+from tests.support.cluster import Cluster
+from tests.support.kubernetes import load as kubernetes
+from tests.support.kubernetes.control_plane import start_control_plane
+from tests.support.realistic.load import Load
 
 pytestmark = pytest.mark.extended
 

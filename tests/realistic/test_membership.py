@@ -6,10 +6,10 @@ from typing import Any, TypeVar
 import pytest
 
 from kvorum.errors import LearnerNotReadyError, UnhealthyClusterError
-from tests.cluster import Cluster
 from tests.realistic.conftest import FLAGS, PUTS_PER_S
-from tests.realistic.load import Load
-from tests.waiting import wait_until
+from tests.support.cluster import Cluster
+from tests.support.realistic.load import Load
+from tests.support.waiting import wait_until
 
 pytestmark = pytest.mark.extended
 

@@ -10,10 +10,10 @@ import math
 import pytest
 
 from kvorum.rpc.services.lease import RUNNING_MAX
-from tests.cluster import start_cluster
-from tests.interop.params import extended
-from tests.realistic.slow_disks import run_turns
-from tests.waiting import TIMEOUT_S
+from tests.support.cluster import start_cluster
+from tests.support.params import extended
+from tests.support.realistic.slow_disks import run_turns
+from tests.support.waiting import TIMEOUT_S
 
 
 # Each batch of forwarded renewals takes a round trip, so many need a machine that keeps up.

@@ -6,9 +6,9 @@ from pathlib import Path
 
 import pytest
 
-from tests.cluster import Cluster
-from tests.realistic.load import Load
-from tests.stock import require_stock
+from tests.support.cluster import Cluster
+from tests.support.realistic.load import Load
+from tests.support.stock import require_stock
 
 pytestmark = pytest.mark.extended
 

@@ -2,9 +2,9 @@ from __future__ import annotations
 
 import pytest
 
-from tests.cluster import Cluster
-from tests.realistic.load import PREFIX, PREFIX_END, Load
-from tests.waiting import wait_until
+from tests.support.cluster import Cluster
+from tests.support.realistic.load import PREFIX, PREFIX_END, Load
+from tests.support.waiting import wait_until
 
 pytestmark = pytest.mark.extended
 

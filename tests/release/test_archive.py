@@ -12,9 +12,9 @@ from contextlib import ExitStack, closing
 import pytest
 from tools.gen_notices import BUNDLED, COMPLETE
 
-from tests.network.namespace import Namespace, why_not
-from tests.release.containers import NOBODY, Container, minimal_root, require_archive
-from tests.stock import require_stock_36
+from tests.support.network.namespace import Namespace, why_not
+from tests.support.release.containers import NOBODY, Container, minimal_root, require_archive
+from tests.support.stock import require_stock_36
 
 pytestmark = pytest.mark.extended
 

@@ -14,8 +14,8 @@ import pytest
 
 from kvorum import __version__
 from kvorum.testing import EtcdCluster
-from tests.certificates import Certificates
-from tests.stock import require_stock_36
+from tests.support.certificates import Certificates
+from tests.support.stock import require_stock_36
 
 ROOT = Path(__file__).parents[2]
 SOURCE = ROOT / "src"

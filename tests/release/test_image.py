@@ -18,11 +18,12 @@ import yaml
 from kvorum import __version__
 from kvorum.ops.deploy.image_names import release_image_name
 from kvorum.proto.versions import SERVER_VERSIONS
-from tests.kubernetes.control_plane import wait_for_kubernetes
-from tests.kubernetes.test_kubeadm import Node, init
-from tests.network.namespace import Namespace, why_not
-from tests.network.network import Network
-from tests.release.containers import (
+from tests.support.kubernetes.control_plane import wait_for_kubernetes
+from tests.support.kubernetes.kubeadm import Node, init
+from tests.support.network.namespace import Namespace, why_not
+from tests.support.network.network import Network
+from tests.support.ops_cli import kvorum
+from tests.support.release.containers import (
     NOBODY,
     ROOT,
     Container,
@@ -30,8 +31,7 @@ from tests.release.containers import (
     require_archive,
     require_image,
 )
-from tests.runbook.ops_cli import kvorum
-from tests.stock import require_kubernetes
+from tests.support.stock import require_kubernetes
 
 pytestmark = pytest.mark.extended
 

@@ -11,9 +11,9 @@ from pathlib import Path
 
 import pytest
 
-from tests.network.namespace import why_not
-from tests.release.containers import ROOT, require_archive, require_image
-from tests.runbook.manual_operator import Operator, following_the_manual
+from tests.support.network.namespace import why_not
+from tests.support.release.containers import ROOT, require_archive, require_image
+from tests.support.runbook.manual_operator import Operator, following_the_manual
 
 pytestmark = pytest.mark.extended
 

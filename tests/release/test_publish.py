@@ -17,13 +17,13 @@ from tools.release import build_packages
 from kvorum import __version__
 from kvorum.ops.deploy.image_names import release_image_name
 from kvorum.proto.versions import SERVER_VERSIONS
-from tests.chart.cluster import Operator, start_kubernetes
-from tests.release.containers import ROOT, require_image
 from tests.release.test_client_distribution import install, run
 from tests.release.test_image import Image
-from tests.servers import free_port, start_server
-from tests.stock import require_helm
-from tests.waiting import wait_until
+from tests.support.chart.cluster import Operator, start_kubernetes
+from tests.support.release.containers import ROOT, require_image
+from tests.support.servers import free_port, start_server
+from tests.support.stock import require_helm
+from tests.support.waiting import wait_until
 
 pytestmark = pytest.mark.extended
 

@@ -9,53 +9,21 @@ import signal
 import socket
 import subprocess
 import sys
-from collections.abc import Iterator, Sequence
+from collections.abc import Sequence
 from pathlib import Path
 
 import grpc
 import pytest
 
-from tests.programs import run_program
-from tests.robustness.calls import Calls
-from tests.servers import free_port, is_healthy, server_environment
-from tests.waiting import wait_until
+from tests.support.calls import Calls
+from tests.support.make_up import END_S_MAX, KVORUM, read_welcome, run_up, start_up
+from tests.support.programs import run_program
+from tests.support.servers import free_port, is_healthy, server_environment
+from tests.support.waiting import wait_until
 
 pytestmark = pytest.mark.integration
 
-KVORUM = (sys.executable, "-m", "kvorum.cli.kvorum", "local-cluster")
-END_S_MAX = 60
 ROOT = Path(__file__).parents[2]
-
-
-@contextlib.contextmanager
-def run_up(folder: Path, ports: Sequence[int], *more: str) -> Iterator[subprocess.Popen[str]]:
-    """`make up` on other ports; the command is compared with the Makefile's below.
-
-    The programs are not on the PATH, as for somebody who has not activated the environment.
-    """
-    clients, peers = (",".join(map(str, some)) for some in (ports[:3], ports[3:]))
-    flags = (f"--dir={folder}", f"--client-ports={clients}", f"--peer-ports={peers}")
-    with start_up(*flags, *more) as process:
-        yield process
-
-
-@contextlib.contextmanager
-def start_up(*flags: str) -> Iterator[subprocess.Popen[str]]:
-    process = subprocess.Popen(
-        [*KVORUM, *flags],
-        env=server_environment({"PATH": "/usr/bin:/bin"}),
-        stdout=subprocess.PIPE,
-        stderr=subprocess.PIPE,
-        text=True,
-    )
-    try:
-        yield process
-    finally:
-        if process.poll() is None:
-            process.terminate()
-        process.wait(END_S_MAX)
-        for stream in (process.stdout, process.stderr):
-            stream.close()
 
 
 def act(folder: Path, *words: str) -> str:
@@ -74,16 +42,6 @@ def act_refused(folder: Path, *words: str) -> str:
 
 def _run_action(folder: Path, words: Sequence[str]) -> subprocess.CompletedProcess[str]:
     return run_program(*KVORUM, f"--dir={folder}", *words)
-
-
-def read_welcome(up: subprocess.Popen[str]) -> str:
-    """What is printed when all members serve."""
-    lines = []
-    for line in up.stdout:
-        lines.append(line)
-        if "Ctrl-C stops" in line:
-            return "".join(lines)
-    raise AssertionError(up.stderr.read())
 
 
 def refusal(up: subprocess.Popen[str]) -> str:

@@ -10,8 +10,8 @@ from pathlib import Path
 import pytest
 from packaging.requirements import Requirement
 
-from tests.programs import run_python
-from tests.servers import start_server
+from tests.support.programs import run_python
+from tests.support.servers import start_server
 
 PYPROJECT = Path(__file__).parents[2] / "pyproject.toml"
 SERVER_PACKAGES = {

@@ -9,7 +9,7 @@ from packaging.utils import canonicalize_name
 from tools.gen_notices import NOTICES, header
 from tools.lock import LOCK, declared, locked
 
-from tests.cases import for_each
+from tests.support.cases import for_each
 
 
 @for_each("group", declared())

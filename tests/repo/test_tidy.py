@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import ast
+import re
 import tomllib
 from collections.abc import Callable, Iterator
 from functools import cache
@@ -12,7 +13,7 @@ from typing import TypeVar
 
 import pytest
 
-from tests import source
+from tests.support import source
 
 ROOT = Path(__file__).parents[2]
 SOURCE = ROOT / "src" / "kvorum"
@@ -285,3 +286,15 @@ def test_unit_tests_mirror_the_source() -> None:
         return package.is_dir() and any(f"{path.stem}_".startswith(f"test_{n}_") for n in names)
 
     assert not [str(p.relative_to(unit)) for p in unit.rglob("test_*.py") if not has_subject(p)]
+
+
+def test_suites_share_code_only_through_support() -> None:
+    tests = ROOT / "tests"
+    assert {path.name for path in tests.glob("*.py")} == {"__init__.py", "conftest.py"}
+    imports = re.compile(r"(?m)^ *(?:from|import) tests(?:\.| import )(\w+)")
+    assert not [
+        f"{path.relative_to(tests)} imports from tests/{suite}"
+        for path in tests.rglob("*.py")
+        for suite in imports.findall(path.read_text())
+        if suite not in {"support", path.relative_to(tests).parts[0]}
+    ]

@@ -8,8 +8,8 @@ from itertools import groupby
 from kvorum.facade import Event
 from kvorum.proto import kv_pb2
 from kvorum.proto.rpc_pb2 import WatchCreateRequest
-from tests.robustness.calls import Calls
 from tests.robustness.client_users import DATA, Record
+from tests.support.calls import Calls
 
 READ_S = 60.0
 

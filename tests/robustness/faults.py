@@ -6,8 +6,8 @@ import random
 import time
 from collections.abc import Callable
 
-from tests.cluster import Cluster
-from tests.network.network import Network
+from tests.support.cluster import Cluster
+from tests.support.network.network import Network
 
 Fault = Callable[[Cluster, random.Random], None]
 

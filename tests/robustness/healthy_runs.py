@@ -10,13 +10,13 @@ import shlex
 import signal
 from dataclasses import dataclass
 
-from tests.cluster import command_of
 from tests.robustness.healthy_states import LAYOUTS, TRAITS, healthy_cluster
-from tests.runbook.background import background_runs, start_with_printed_flags
-from tests.runbook.ops_cli import DONE, REFUSED, forget_journals
-from tests.servers import free_port
-from tests.stock import require_stock
-from tests.waiting import wait_until
+from tests.support.background import background_runs, start_with_printed_flags
+from tests.support.cluster import command_of
+from tests.support.ops_cli import DONE, REFUSED, forget_journals
+from tests.support.servers import free_port
+from tests.support.stock import require_stock
+from tests.support.waiting import wait_until
 
 COMMANDS = ("migrate", "upgrade", "defrag", "member add", "member remove", "backup")
 REFUSALS = {

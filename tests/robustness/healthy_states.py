@@ -12,11 +12,11 @@ import grpc
 from kvorum.client import Client, ClientOptions
 from kvorum.errors import WireError
 from kvorum.proto.rpc_pb2 import DeleteRangeRequest, MemberAddRequest
-from tests.robustness.bad_states import CALL_S, subject_of
-from tests.robustness.calls import Calls
-from tests.servers import free_port, is_healthy
-from tests.stock import require_stock
-from tests.waiting import wait_until
+from tests.support.calls import Calls
+from tests.support.robustness.bad_states import CALL_S, subject_of
+from tests.support.servers import free_port, is_healthy
+from tests.support.stock import require_stock
+from tests.support.waiting import wait_until
 
 TRAITS = (
     *("learner", "nearly_full", "empty", "compacted", "restarted", "balancer", "auth"),

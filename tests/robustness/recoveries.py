@@ -7,9 +7,9 @@ from contextlib import suppress
 from dataclasses import dataclass
 from pathlib import Path
 
-from tests.robustness.bad_states import LOST_FILES, subject_of
-from tests.runbook.background import RUN_S, background_runs
-from tests.runbook.ops_cli import DONE
+from tests.support.background import RUN_S, background_runs
+from tests.support.ops_cli import DONE
+from tests.support.robustness.bad_states import LOST_FILES, subject_of
 
 COMMANDS = ("recover-quorum", "restore --store", "restore --from-data-dir")
 STATES = ("healthy", "killed", "paused", "stalled", "cut_off", "wiped", "restored_alone")

@@ -19,10 +19,10 @@ from pathlib import Path
 import pytest
 
 from kvorum.storage.bbolt import is_bolt
-from tests.interop.adoption import Client, State, run_as, state_of
-from tests.servers import Server, server_environment, start_server, under_test_is_stock
-from tests.unit.datadir.stock_directory import StockDirectory
-from tests.waiting import wait_until
+from tests.support.datadir.stock_directory import StockDirectory
+from tests.support.interop.adoption import Client, State, run_as, state_of
+from tests.support.servers import Server, server_environment, start_server, under_test_is_stock
+from tests.support.waiting import wait_until
 
 KILLS = int(os.environ.get("KVORUM_ADOPTION_KILLS", "3"))
 KEYS = 20_000

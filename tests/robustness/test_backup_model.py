@@ -21,12 +21,9 @@ from random import Random
 import pytest
 
 from kvorum.clock import unix_ms
-from kvorum.datadir.hashkv import compact_revision, newest_revision
 from kvorum.datadir.incremental import LEASE_TTL_S
-from kvorum.datadir.inputs import open_input
 from kvorum.errors import KvorumError
-from kvorum.mvcc.keyvalue import parse
-from kvorum.mvcc.revision import is_tombstone, main_of
+from kvorum.mvcc.revision import main_of
 from kvorum.ops.backup.catalog.codec import Unpacker
 from kvorum.ops.backup.catalog.layout import read_catalog
 from kvorum.ops.backup.catalog.lineage import group_lineages
@@ -34,14 +31,14 @@ from kvorum.ops.backup.catalog.verification import verify_store
 from kvorum.ops.backup.stores.store import DirectoryStore
 from kvorum.ops.recovery.point_in_time import RestoreTarget
 from kvorum.ops.recovery.sources import StoreSource
-from kvorum.proto.lease_pb2 import Lease
-from tests.cluster import start_member
-from tests.interop.params import extended
-from tests.random_requests import Connection
-from tests.runbook.backups import backup_service
-from tests.runbook.ops_cli import DONE, answer_of, kvorum
-from tests.seeds import SEED, seeds
-from tests.waiting import wait_until
+from tests.support.backups import backup_service
+from tests.support.cluster import start_member
+from tests.support.contents import contents_of
+from tests.support.ops_cli import DONE, answer_of, kvorum
+from tests.support.params import extended
+from tests.support.random_requests import Connection
+from tests.support.seeds import SEED, seeds
+from tests.support.waiting import wait_until
 
 STEPS = 14
 STEADY_S = 120.0
@@ -81,20 +78,6 @@ class History:
         if keys != self.states[self.revision]:
             assert revision == self.revision + 1
             self.states[revision] = keys
-
-
-def contents_of(snapshot):
-    """The revision, the keys and the lease TTLs that a member started on a snapshot has."""
-    keys = {}
-    with open_input(snapshot) as database:
-        for row, stored in itertools.chain.from_iterable(database.rows(b"key")):
-            kv = parse(stored)
-            keys[kv.key] = (kv.value, kv.create_revision, kv.mod_revision, kv.version, kv.lease)
-            if is_tombstone(row) or not kv.key:
-                del keys[kv.key]
-        rows = itertools.chain.from_iterable(database.rows(b"lease"))
-        ttls = {(lease := Lease.FromString(row)).ID: lease.TTL for _, row in rows}
-        return newest_revision(database, compact_revision(database)), keys, ttls
 
 
 class Site:

@@ -26,13 +26,8 @@ import pytest
 
 from kvorum.clock import unix_ms
 from kvorum.proto.kv_pb2 import Event
-from tests.cluster import Cluster, start_cluster
-from tests.interop.clients import Watching, put_for_sure
-from tests.interop.packages import needs
 from tests.robustness import unwell_s3
-from tests.robustness.calls import Calls
-from tests.robustness.steady import SteadyLoad
-from tests.runbook.backups import (
+from tests.support.backups import (
     DEADLINE_S,
     Keys,
     ObjectStore,
@@ -40,11 +35,16 @@ from tests.runbook.backups import (
     keys_in,
     object_store,
 )
-from tests.runbook.ops_cli import answer_of, kvorum
-from tests.runbook.test_backup_service import iso_ms, page
-from tests.seeds import SEED
-from tests.servers import free_port
-from tests.waiting import wait_until
+from tests.support.calls import Calls
+from tests.support.clients import Watching, put_for_sure
+from tests.support.cluster import Cluster, start_cluster
+from tests.support.ops_cli import answer_of, kvorum
+from tests.support.packages import needs
+from tests.support.robustness.steady import SteadyLoad
+from tests.support.runbook.backup_status import iso_ms, page
+from tests.support.seeds import SEED
+from tests.support.servers import free_port
+from tests.support.waiting import wait_until
 
 MINUTES = float(os.environ.get("KVORUM_BACKUP_MINUTES", "3"))
 PUTS_PER_S = 500

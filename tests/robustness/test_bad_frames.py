@@ -13,10 +13,10 @@ from collections.abc import Iterator
 import pytest
 
 from kvorum.proto import rpc_pb2 as rpc
-from tests.robustness.calls import Calls, Status
 from tests.robustness.raw_http2 import RawHttp2, grpc_frame
 from tests.robustness.test_bad_input import everything
-from tests.servers import Server, start_server
+from tests.support.calls import Calls, Status
+from tests.support.servers import Server, start_server
 
 PUT = "/etcdserverpb.KV/Put"
 RANGE = "/etcdserverpb.KV/Range"

@@ -15,10 +15,10 @@ from collections.abc import Iterator
 
 import pytest
 
-from tests.robustness.calls import Calls
 from tests.robustness.test_bad_input import everything
 from tests.robustness.test_crowds import open_file_limit, open_files, settled_files, wait_for_files
-from tests.servers import Server, start_server, under_test_is_stock
+from tests.support.calls import Calls
+from tests.support.servers import Server, start_server, under_test_is_stock
 
 ANSWER_S = 20.0
 KEY = "a2V5"

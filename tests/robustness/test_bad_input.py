@@ -15,10 +15,10 @@ import pytest
 
 from kvorum.peer.bodies import SMALL_BODY_BYTES_MAX
 from kvorum.proto import rpc_pb2 as rpc
-from tests.robustness.calls import DEADLINE_S, Calls, Status, status_of
-from tests.robustness.fuzz.requests import text_request
-from tests.servers import Server, start_server, under_test_is_stock
-from tests.unit.mvcc.stores import delete_op, put_op, range_op, txn_op
+from tests.support.calls import DEADLINE_S, Calls, Status, status_of
+from tests.support.mvcc.stores import delete_op, put_op, range_op, txn_op
+from tests.support.robustness.fuzz.requests import text_request
+from tests.support.servers import Server, start_server, under_test_is_stock
 
 INVALID_ARGUMENT = 3
 NOT_FOUND = 5

@@ -14,9 +14,9 @@ from pathlib import Path
 
 import pytest
 
-from tests.certificates import Certificates, Pair
-from tests.robustness.calls import Calls
-from tests.servers import Server, start_server, under_test_is_stock
+from tests.support.calls import Calls
+from tests.support.certificates import Certificates, Pair
+from tests.support.servers import Server, start_server, under_test_is_stock
 
 EXIT_S = 20.0
 KEYS = 40

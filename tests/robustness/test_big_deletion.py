@@ -14,8 +14,8 @@ import grpc
 import pytest
 
 from kvorum.proto import rpc_pb2 as rpc
-from tests.cluster import Cluster, is_kvorum, start_cluster
-from tests.robustness.calls import Calls
+from tests.support.calls import Calls
+from tests.support.cluster import Cluster, is_kvorum, start_cluster
 
 KEYS = 300_000
 KEYS_AT_ONCE = 5_000

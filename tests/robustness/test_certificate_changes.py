@@ -10,10 +10,10 @@ from pathlib import Path
 import grpc
 
 from kvorum.proto import rpc_pb2 as rpc
-from tests.certificates import Certificates, Pair
-from tests.robustness.calls import Calls
-from tests.servers import Server, start_server
-from tests.waiting import wait_until
+from tests.support.calls import Calls
+from tests.support.certificates import Certificates, Pair
+from tests.support.servers import Server, start_server
+from tests.support.waiting import wait_until
 
 CHANGES = 6
 CA_EVERY = 2

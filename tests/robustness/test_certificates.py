@@ -18,8 +18,8 @@ from kvorum.client.calls.transport import Failure
 from kvorum.ops.local.cluster import LocalCluster
 from kvorum.tls.pem import read_certs
 from kvorum.tls.rotation import Rotation
-from tests.servers import free_port
-from tests.waiting import in_time
+from tests.support.servers import free_port
+from tests.support.waiting import in_time
 
 ROUNDS = int(os.environ.get("KVORUM_ROTATIONS", "3"))
 WRITERS = 10

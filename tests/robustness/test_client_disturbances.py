@@ -20,10 +20,10 @@ import pytest
 from kvorum import Etcd, LeaseNotFoundError, TransientError
 from kvorum.errors import CorruptClusterError, NoSpaceError
 from kvorum.proto.rpc_pb2 import CORRUPT, NOSPACE, AlarmRequest
-from tests.cluster import Cluster, is_kvorum, start_cluster
-from tests.robustness.calls import Calls
-from tests.stock import require_stock
-from tests.waiting import wait_until
+from tests.support.calls import Calls
+from tests.support.cluster import Cluster, is_kvorum, start_cluster
+from tests.support.stock import require_stock
+from tests.support.waiting import wait_until
 
 NAMES = ("blocking", "async")
 SERVICE = Path(__file__).with_name("client_service.py")

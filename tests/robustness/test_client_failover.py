@@ -22,10 +22,10 @@ from kvorum.errors import (
     UnavailableError,
     WireError,
 )
-from tests.cluster import Cluster, start_cluster
-from tests.interop.params import extended
-from tests.unit.client.fakes import Proxy as LinkProxy
-from tests.waiting import async_wait_until
+from tests.support.client.fakes import Proxy as LinkProxy
+from tests.support.cluster import Cluster, start_cluster
+from tests.support.params import extended
+from tests.support.waiting import async_wait_until
 
 WAIT_S = 60.0
 PAUSE_S = 0.05

@@ -17,16 +17,16 @@ from functools import partial
 import pytest
 
 from kvorum import AsyncEtcd, Etcd
-from tests.cluster import Cluster, start_cluster
-from tests.interop.proxy_processes import start_proxy
-from tests.network.network import Network
-from tests.proxy import PIECE_BYTES, Link, Proxy, _Flow
 from tests.robustness.client_history import History, read_history
 from tests.robustness.client_users import DATA, Record, User, recording_cache
-from tests.seeds import seeds
-from tests.servers import free_port
-from tests.stock import require_stock_36
-from tests.waiting import async_wait_until
+from tests.support.cluster import Cluster, start_cluster
+from tests.support.network.network import Network
+from tests.support.proxy import PIECE_BYTES, Link, Proxy, _Flow
+from tests.support.proxy_processes import start_proxy
+from tests.support.seeds import seeds
+from tests.support.servers import free_port
+from tests.support.stock import require_stock_36
+from tests.support.waiting import async_wait_until
 
 MEMBERS = (0, 1, 2)
 CLIENTS = len(MEMBERS)

@@ -6,30 +6,28 @@ Clients and watches are at work all the while, and are checked as in every round
 from __future__ import annotations
 
 import contextlib
-import os
 import random
 import resource
 import subprocess
-from collections.abc import Callable, Iterator
+from collections.abc import Callable
 from functools import partial
 from pathlib import Path
 
 import pytest
 
-from tests.cluster import Cluster, start_cluster
-from tests.interop.clients import put_for_sure
-from tests.interop.params import extended
-from tests.robustness.calls import Calls
-from tests.robustness.crowd import Crowd
-from tests.robustness.rounds import ANSWERS_MIN, run_round, wait_answers
-from tests.waiting import wait_until
+from tests.support.calls import Calls
+from tests.support.clients import put_for_sure
+from tests.support.cluster import Cluster, start_cluster
+from tests.support.params import extended
+from tests.support.robustness.crowd import Crowd
+from tests.support.robustness.rounds import ANSWERS_MIN, run_round, wait_answers
+from tests.support.small_disk import small_disk
+from tests.support.waiting import wait_until
 
 MIB = 1024 * 1024
 FILE_BYTES_MAX = 96 * MIB
 """More than a log's segment, which is made in its full size of 64 MB at once."""
 DISK_BYTES = 400 * MIB
-NO_MOUNT = "this machine lets root mount nothing"
-"""Start of the reason of a skip that CI accepts too (tests/conftest.py)."""
 VALUE = b"v" * 500_000
 WRITES_MAX = 600
 END_S = 30.0
@@ -41,22 +39,6 @@ def limit_files(cluster: Cluster) -> None:
     """No file of the member may grow beyond what it is allowed; that ends like a full disk."""
     limit = f"--fsize={FILE_BYTES_MAX}:{resource.RLIM_INFINITY}"
     subprocess.run(["prlimit", limit, f"--pid={cluster.members[FULL].pid}"], check=True)
-
-
-@contextlib.contextmanager
-def small_disk(folder: Path, size_bytes: int) -> Iterator[Path]:
-    """A file system of its own."""
-    folder.mkdir(exist_ok=True)
-    if os.geteuid() != 0:
-        pytest.skip("a file system of its own needs root")
-    command = ["mount", "-t", "tmpfs", "-o", f"size={size_bytes}", "kvorum-test", str(folder)]
-    done = subprocess.run(command, capture_output=True, text=True, check=False)
-    if done.returncode != 0:
-        pytest.skip(f"{NO_MOUNT}: {done.stderr.strip()}")
-    try:
-        yield folder
-    finally:
-        subprocess.run(["umount", "--lazy", str(folder)], check=True)
 
 
 def use_up(folder: Path) -> Path:

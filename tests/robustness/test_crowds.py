@@ -10,10 +10,10 @@ from collections.abc import Iterator
 from pathlib import Path
 
 from kvorum.proto import rpc_pb2 as rpc
-from tests.robustness.calls import Calls
 from tests.robustness.raw_http2 import PREFIX, RawHttp2, grpc_frame
-from tests.servers import Server, start_server
-from tests.waiting import wait_until
+from tests.support.calls import Calls
+from tests.support.servers import Server, start_server
+from tests.support.waiting import wait_until
 
 CONNECTIONS = 10_000
 # Of both processes, beside the connections: files, libraries, pipes.

@@ -15,11 +15,12 @@ from kvorum.client import Client
 from kvorum.datadir.defrag import defrag
 from kvorum.errors import ConfigError, WireError
 from kvorum.wal.segments import SEGMENT_BYTES
-from tests.programs import run_python
-from tests.robustness.test_cluster_disk_full import MIB, small_disk
-from tests.servers import start_server
-from tests.unit.server.members import put, running
-from tests.waiting import async_wait_until
+from tests.robustness.test_cluster_disk_full import MIB
+from tests.support.programs import run_python
+from tests.support.server.members import put, running
+from tests.support.servers import start_server
+from tests.support.small_disk import small_disk
+from tests.support.waiting import async_wait_until
 
 VALUE = bytes(MIB)
 RESERVE_MIB = 16 + 5

@@ -13,8 +13,6 @@ import random
 import time
 from functools import partial
 
-from tests.cluster import Cluster, start_cluster
-from tests.robustness.crowd import Crowd
 from tests.robustness.faults import (
     NETWORK_FAULTS,
     PACKET_FAULTS,
@@ -29,8 +27,10 @@ from tests.robustness.faults import (
     pause_leader,
     ring,
 )
-from tests.robustness.rounds import run_round
-from tests.seeds import SEED
+from tests.support.cluster import Cluster, start_cluster
+from tests.support.robustness.crowd import Crowd
+from tests.support.robustness.rounds import run_round
+from tests.support.seeds import SEED
 
 MINUTES = float(os.environ.get("KVORUM_FAULT_MINUTES", "0"))
 NETWORK = os.environ.get("KVORUM_FAULT_NETWORK", "proxy")

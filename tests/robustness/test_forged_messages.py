@@ -8,9 +8,9 @@ from kvorum.proto import entries
 from kvorum.proto.raftpb import ConfState, Entry, Message, MessageType, Snapshot, SnapshotMetadata
 from kvorum.proto.rpc_pb2 import PutRequest
 from kvorum.raft import APPEND_THREAD, APPLY_THREAD
-from tests.interop.conftest import server
-from tests.robustness.calls import Calls
-from tests.servers import Server, http_request
+from tests.support.calls import Calls
+from tests.support.fixtures import server
+from tests.support.servers import Server, http_request
 
 __all__ = ["server"]  # fixtures
 

@@ -17,11 +17,11 @@ import pytest
 
 from kvorum.client import Client, TlsOptions
 from kvorum.rpc.acceptor import HANDSHAKES_MAX
-from tests.certificates import Certificates
-from tests.interop.params import extended
-from tests.robustness.fuzz.requests import hello
-from tests.servers import Server, start_server
-from tests.waiting import wait_until
+from tests.support.certificates import Certificates
+from tests.support.params import extended
+from tests.support.robustness.fuzz.requests import hello
+from tests.support.servers import Server, start_server
+from tests.support.waiting import wait_until
 
 MEMORY_BYTES_MAX = 100 * 1024 * 1024
 """What OpenSSL keeps for so many handshakes is half of it."""

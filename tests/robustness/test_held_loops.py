@@ -13,11 +13,11 @@ from pathlib import Path
 import pytest
 
 from kvorum.proto.rpc_pb2 import StatusRequest
-from tests.cluster import Cluster, start_cluster
-from tests.interop.clients import put_for_sure
-from tests.interop.params import extended
-from tests.robustness.calls import Calls
-from tests.servers import under_test_is_stock
+from tests.support.calls import Calls
+from tests.support.clients import put_for_sure
+from tests.support.cluster import Cluster, start_cluster
+from tests.support.params import extended
+from tests.support.servers import under_test_is_stock
 
 HOLDING = Path(__file__).parent / "holding"
 HOLD_S = 6.0

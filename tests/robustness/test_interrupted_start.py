@@ -7,8 +7,8 @@ import sys
 import pytest
 
 from kvorum.ops.local.cluster import LocalCluster
-from tests.seeds import seeds
-from tests.servers import free_port, processes_with
+from tests.support.seeds import seeds
+from tests.support.servers import free_port, processes_with
 
 DRIVER = """
 import signal, sys

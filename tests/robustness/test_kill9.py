@@ -29,9 +29,9 @@ import pytest
 
 from kvorum.proto import rpc_pb2 as rpc
 from kvorum.storage.lmdb_file import LmdbFile
-from tests.robustness.calls import DEADLINE_S, Calls, status_of
-from tests.servers import Server, start_server, under_test_is_stock
-from tests.waiting import wait_until
+from tests.support.calls import DEADLINE_S, Calls, status_of
+from tests.support.servers import Server, start_server, under_test_is_stock
+from tests.support.waiting import wait_until
 
 ROUNDS = int(os.environ.get("KVORUM_KILL_ROUNDS", "6"))
 START_S = (0.0, 0.2)

@@ -13,12 +13,12 @@ import pytest
 
 from kvorum.mvcc.long_reads import HELD_BYTES_MAX
 from kvorum.proto.rpc_pb2 import CompactionRequest, PutRequest, RangeRequest, TxnRequest
-from tests.cluster import Cluster, start_cluster
-from tests.robustness.calls import Calls
-from tests.seeds import SEED
-from tests.servers import start_server
-from tests.unit.mvcc.stores import put_op
-from tests.waiting import wait_until
+from tests.support.calls import Calls
+from tests.support.cluster import Cluster, start_cluster
+from tests.support.mvcc.stores import put_op
+from tests.support.seeds import SEED
+from tests.support.servers import start_server
+from tests.support.waiting import wait_until
 
 KEYS = 60_000
 OPERATIONS = 5_000

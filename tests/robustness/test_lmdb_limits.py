@@ -7,10 +7,10 @@ from pathlib import Path
 from subprocess import PIPE
 
 from kvorum.client import Client
-from tests.programs import start_program
-from tests.robustness.calls import Calls
-from tests.servers import start_server
-from tests.waiting import wait_until
+from tests.support.calls import Calls
+from tests.support.programs import start_program
+from tests.support.servers import start_server
+from tests.support.waiting import wait_until
 
 DEADLINE_S = 30.0
 READERS = "etcd_mvcc_db_open_read_transactions"

@@ -6,10 +6,10 @@ from random import Random
 
 import pytest
 
-from tests.interop.params import extended
-from tests.random_requests import LEASES, ROUTES, Connection, Refused, Requests, jwt_flag
-from tests.seeds import seeds
-from tests.servers import start_server
+from tests.support.params import extended
+from tests.support.random_requests import LEASES, ROUTES, Connection, Refused, Requests, jwt_flag
+from tests.support.seeds import seeds
+from tests.support.servers import start_server
 
 GRANTS = {
     "app": {b"a": "READWRITE", b"r": "READ", b"w": "WRITE"},

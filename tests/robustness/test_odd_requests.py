@@ -3,9 +3,9 @@
 from __future__ import annotations
 
 from kvorum.proto.rpc_pb2 import PutRequest
-from tests.cluster import start_cluster
-from tests.odd_requests import nested_txn, send, unknown_groups
-from tests.robustness.calls import Calls
+from tests.support.calls import Calls
+from tests.support.cluster import start_cluster
+from tests.support.odd_requests import nested_txn, send, unknown_groups
 
 NESTED_MAX = 49
 """Transactions that a member takes around another one."""

@@ -19,17 +19,17 @@ from kvorum.ops.checks import Checks
 from kvorum.ops.command_line import is_kvorum
 from kvorum.ops.errors import RefusedError
 from kvorum.ops.recovery.sources import DataDirSource
-from tests.cluster import command_of
-from tests.interop.params import extended
-from tests.robustness.bad_states import STATES, STATES_OF_ONE, subject_of
 from tests.robustness.healthy_runs import check_healthy, draw_healthy
 from tests.robustness.recoveries import Recovery, check_recovery, draw_recovery
-from tests.runbook.background import background_runs, start_with_printed_flags
-from tests.runbook.ops_cli import DONE, FAILED, REFUSED, forget_journals
-from tests.seeds import seeds
-from tests.servers import free_port
-from tests.stock import require_stock
-from tests.waiting import wait_until
+from tests.support.background import background_runs, start_with_printed_flags
+from tests.support.cluster import command_of
+from tests.support.ops_cli import DONE, FAILED, REFUSED, forget_journals
+from tests.support.params import extended
+from tests.support.robustness.bad_states import STATES, STATES_OF_ONE, subject_of
+from tests.support.seeds import seeds
+from tests.support.servers import free_port
+from tests.support.stock import require_stock
+from tests.support.waiting import wait_until
 
 ROLLING = ("migrate", "upgrade")
 COMMANDS = (*ROLLING, *ROLLING, "doctor", "member list", "member add", "member remove", "defrag")

@@ -2,7 +2,7 @@
 
 While the network is bad the clients must go on: cutting the leader off costs an election, what is
 only slow or lossy costs time. Then it is healed, and everything that clients and watches were told
-is checked, as in every round (`tests.robustness.rounds`).
+is checked, as in every round (`tests.support.robustness.rounds`).
 """
 
 from __future__ import annotations
@@ -17,14 +17,14 @@ from pathlib import Path
 
 import pytest
 
-from tests.cluster import Cluster, is_kvorum, start_cluster
-from tests.network.network import Network
-from tests.robustness.crowd import Crowd
 from tests.robustness.faults import others_than
-from tests.robustness.rounds import ANSWERS_MIN, run_round, wait_answers
-from tests.seeds import SEED
-from tests.servers import Server
-from tests.waiting import wait_until
+from tests.support.cluster import Cluster, is_kvorum, start_cluster
+from tests.support.network.network import Network
+from tests.support.robustness.crowd import Crowd
+from tests.support.robustness.rounds import ANSWERS_MIN, run_round, wait_answers
+from tests.support.seeds import SEED
+from tests.support.servers import Server
+from tests.support.waiting import wait_until
 
 ROUNDS = int(os.environ.get("KVORUM_PACKET_ROUNDS", "4"))
 """Of each fault, in the long runs."""

@@ -12,12 +12,12 @@ from contextlib import contextmanager
 
 import pytest
 
-from tests.cluster import Cluster, start_cluster
-from tests.robustness.calls import Calls
-from tests.robustness.replacing import Trip, change_program, travel
-from tests.runbook.commands import etcdctl, get, output_of
-from tests.servers import under_test_is_stock
-from tests.waiting import wait_until
+from tests.support.calls import Calls
+from tests.support.cluster import Cluster, start_cluster
+from tests.support.commands import etcdctl, get, output_of
+from tests.support.robustness.replacing import Trip, change_program, travel
+from tests.support.servers import under_test_is_stock
+from tests.support.waiting import wait_until
 
 pytestmark = pytest.mark.skipif(under_test_is_stock(), reason="stock etcd adopts nothing")
 

@@ -10,10 +10,10 @@ from pathlib import Path
 
 import pytest
 
-from tests.dns import NameServer
-from tests.programs import start_program
-from tests.servers import free_port, is_healthy, server_command
-from tests.waiting import TIMEOUT_S, wait_until
+from tests.support.dns import NameServer
+from tests.support.programs import start_program
+from tests.support.servers import free_port, is_healthy, server_command
+from tests.support.waiting import TIMEOUT_S, wait_until
 
 Start = Callable[..., "subprocess.Popen[bytes]"]
 

@@ -11,8 +11,8 @@ import grpc
 import pytest
 
 from kvorum.proto import rpc_pb2 as rpc
-from tests.cluster import start_cluster
-from tests.interop.auth_matrix import (
+from tests.support.cluster import start_cluster
+from tests.support.interop.auth_matrix import (
     ANSWER_S,
     BAD_TOKEN,
     LEASES,
@@ -22,8 +22,8 @@ from tests.interop.auth_matrix import (
     secured,
     step,
 )
-from tests.random_requests import jwt_flag
-from tests.servers import start_server
+from tests.support.random_requests import jwt_flag
+from tests.support.servers import start_server
 
 NOT_LOGGED_IN = "etcdserver: user name is empty"
 COME_AGAIN = "etcdserver: authentication was enabled; reopen the stream"

@@ -25,10 +25,10 @@ from kvorum.client import (
 from kvorum.client.background import stop
 from kvorum.errors import CompactedError, UnavailableError
 from kvorum.proto.kv_pb2 import Event
-from tests.cluster import Cluster, start_cluster
-from tests.seeds import seeds
-from tests.unit.client.fakes import Proxy
-from tests.waiting import async_wait_until
+from tests.support.client.fakes import Proxy
+from tests.support.cluster import Cluster, start_cluster
+from tests.support.seeds import seeds
+from tests.support.waiting import async_wait_until
 
 WAIT_S = 60.0
 STEPS = 150

@@ -7,9 +7,9 @@ from pathlib import Path
 
 import pytest
 
-from tests.interop.conftest import certificates, server
-from tests.runbook.manual_operator import Operator, following_the_manual
 from tests.runbook.shell import programs_on_path
+from tests.support.fixtures import certificates, server
+from tests.support.runbook.manual_operator import Operator, following_the_manual
 
 __all__ = ["certificates", "server"]  # fixtures
 

@@ -15,10 +15,10 @@ from typing import Any
 import yaml
 
 from kvorum.ops.upgrade.restart import CHECK_INTERVAL_S
-from tests.cluster import Cluster, command_of
-from tests.runbook.background import Run
-from tests.servers import server_environment
-from tests.waiting import wait_until
+from tests.support.background import Run
+from tests.support.cluster import Cluster, command_of
+from tests.support.servers import server_environment
+from tests.support.waiting import wait_until
 
 MIRROR_POD_S = 34
 """After this, an API server without its etcd refuses to delete a mirror Pod."""

@@ -11,11 +11,11 @@ import sys
 from collections.abc import Iterator, Sequence
 from pathlib import Path
 
-from tests.programs import start_program
-from tests.runbook.backups import ObjectStore
-from tests.servers import free_port
-from tests.stock import STOCK
-from tests.waiting import wait_until
+from tests.support.backups import ObjectStore
+from tests.support.programs import start_program
+from tests.support.servers import free_port
+from tests.support.stock import STOCK
+from tests.support.waiting import wait_until
 
 SSHD = "/usr/sbin/sshd"
 AZURITE = STOCK / "azurite/bin/azurite-blob"

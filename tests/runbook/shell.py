@@ -1,4 +1,4 @@
-"""Kvorum's programs on the PATH of a shell, started as cheaply as by `tests.forking`.
+"""Kvorum's programs on the PATH of a shell, started as cheaply as by `tests.support.forking`.
 
 Each program is a stub that sends its arguments, environment, directory and standard streams to the
 test process, which starts the real one. The stub forwards signals to it and exits with its code.

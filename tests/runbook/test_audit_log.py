@@ -13,11 +13,11 @@ import pytest
 
 from kvorum.client import Client, TlsOptions
 from kvorum.errors import LeaseNotFoundError, PermissionDeniedError
-from tests.certificates import Certificates
-from tests.cluster import start_cluster
-from tests.random_requests import Connection
-from tests.servers import Server, start_server
-from tests.waiting import wait_until
+from tests.support.certificates import Certificates
+from tests.support.cluster import start_cluster
+from tests.support.random_requests import Connection
+from tests.support.servers import Server, start_server
+from tests.support.waiting import wait_until
 
 PASSWORD, WRONG, VALUE = "pa55word", "wr0ng", b"va1ue"
 PADDING = [{"request_txn": {"compare": [{"key": b"c"}] * 60}}] * 60

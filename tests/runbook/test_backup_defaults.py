@@ -5,10 +5,10 @@ from __future__ import annotations
 import pytest
 from pyrage import x25519
 
-from tests.robustness.calls import Calls
-from tests.runbook.backups import DEADLINE_S, backup_service, backups_of
-from tests.runbook.ops_cli import DONE, FAILED, REFUSED, WRONG_USE, answer_of, kvorum
-from tests.servers import start_server
+from tests.support.backups import DEADLINE_S, backup_service, backups_of
+from tests.support.calls import Calls
+from tests.support.ops_cli import DONE, FAILED, REFUSED, WRONG_USE, answer_of, kvorum
+from tests.support.servers import start_server
 
 
 @pytest.fixture(scope="module")

@@ -10,13 +10,13 @@ import pytest
 from kvorum.client import Client
 from kvorum.ops.backup.full.endpoints import NoMajorityError, fetch_own_cluster
 from kvorum.proto.rpc_pb2 import LeaseGrantRequest
-from tests.cluster import start_cluster, start_member
-from tests.interop.params import extended
-from tests.robustness.calls import Calls
-from tests.runbook.backups import backup_service, backups_of, newest_of
-from tests.runbook.ops_cli import DONE, FAILED, NOT_CHECKED, REFUSED, kvorum
-from tests.servers import free_port, start_server
-from tests.waiting import wait_until
+from tests.support.backups import backup_service, backups_of, newest_of
+from tests.support.calls import Calls
+from tests.support.cluster import start_cluster, start_member
+from tests.support.ops_cli import DONE, FAILED, NOT_CHECKED, REFUSED, kvorum
+from tests.support.params import extended
+from tests.support.servers import free_port, start_server
+from tests.support.waiting import wait_until
 
 
 def put(target, **fields):

@@ -33,12 +33,8 @@ from kvorum.ops.backup.workdir import work_directory
 from kvorum.ops.errors import OperationError
 from kvorum.ops.verify.verdict import Verdict
 from kvorum.rules.schedule import Schedule
-from tests.cluster import start_member
-from tests.interop.params import extended
-from tests.programs import run_python, start_program
-from tests.robustness.calls import Calls
-from tests.robustness.test_cluster_disk_full import small_disk
-from tests.runbook.backups import (
+from tests.runbook.test_backup_integrity import serving
+from tests.support.backups import (
     DEADLINE_S,
     History,
     backup_service,
@@ -47,11 +43,15 @@ from tests.runbook.backups import (
     keys_in,
     newest_of,
 )
-from tests.runbook.ops_cli import KVORUM, answer_of, kvorum
-from tests.runbook.test_backup_integrity import serving
-from tests.servers import start_server
-from tests.unit.cli.kvorum.test_kvorum_interface import BACKUP
-from tests.waiting import async_wait_until, in_time, wait_until
+from tests.support.calls import Calls
+from tests.support.cluster import start_member
+from tests.support.ops.backup.sample import BACKUP
+from tests.support.ops_cli import KVORUM, answer_of, kvorum
+from tests.support.params import extended
+from tests.support.programs import run_python, start_program
+from tests.support.servers import start_server
+from tests.support.small_disk import small_disk
+from tests.support.waiting import async_wait_until, in_time, wait_until
 
 
 async def has_hash_of(member: Client, snapshot: Path) -> Verdict:

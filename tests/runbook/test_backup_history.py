@@ -21,17 +21,17 @@ from kvorum.ops.backup.stores.store import DirectoryStore
 from kvorum.ops.recovery.point_in_time import RestoreTarget
 from kvorum.ops.recovery.sources import StoreSource
 from kvorum.storage.buckets import AUTH_USERS
-from tests.cluster import start_cluster, start_member
-from tests.interop.params import extended
-from tests.robustness.calls import Calls
-from tests.robustness.test_cluster_disk_full import small_disk
-from tests.runbook.backups import DEADLINE_S, backup_service, backups_of, job_of
-from tests.runbook.commands import output_of
-from tests.runbook.ops_cli import answer_of, kvorum
 from tests.runbook.test_backup_failures import STORE_BYTES
 from tests.runbook.test_backup_integrity import serving, stored
-from tests.servers import start_server
-from tests.waiting import async_wait_until, wait_until
+from tests.support.backups import DEADLINE_S, backup_service, backups_of, job_of
+from tests.support.calls import Calls
+from tests.support.cluster import start_cluster, start_member
+from tests.support.commands import output_of
+from tests.support.ops_cli import answer_of, kvorum
+from tests.support.params import extended
+from tests.support.servers import start_server
+from tests.support.small_disk import small_disk
+from tests.support.waiting import async_wait_until, wait_until
 
 DAY_MS = 86_400_000
 

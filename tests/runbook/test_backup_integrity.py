@@ -24,15 +24,15 @@ from kvorum.ops.recovery.point_in_time import RestoreTarget
 from kvorum.ops.recovery.sources import StoreSource
 from kvorum.proto.rpc_pb2 import TxnRequest
 from kvorum.rules.schedule import Schedule
-from tests.cluster import start_cluster, start_member
-from tests.interop.params import extended
-from tests.random_requests import Connection
-from tests.robustness.calls import Calls
-from tests.robustness.test_backup_model import contents_of
-from tests.runbook.backups import DEADLINE_S, backup_service, backups_of, job_of, keys_in, newest_of
-from tests.runbook.ops_cli import FAILED, answer_of, kvorum
-from tests.servers import start_server
-from tests.waiting import async_wait_until, wait_until
+from tests.support.backups import DEADLINE_S, backup_service, backups_of, job_of, keys_in, newest_of
+from tests.support.calls import Calls
+from tests.support.cluster import start_cluster, start_member
+from tests.support.contents import contents_of
+from tests.support.ops_cli import FAILED, answer_of, kvorum
+from tests.support.params import extended
+from tests.support.random_requests import Connection
+from tests.support.servers import start_server
+from tests.support.waiting import async_wait_until, wait_until
 
 
 @asynccontextmanager

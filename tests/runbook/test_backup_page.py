@@ -11,10 +11,10 @@ from urllib.request import urlopen
 
 import pytest
 
-from tests.robustness.calls import Calls
-from tests.runbook.manual_operator import Operator
-from tests.servers import free_port
-from tests.waiting import wait_until
+from tests.support.calls import Calls
+from tests.support.runbook.manual_operator import Operator
+from tests.support.servers import free_port
+from tests.support.waiting import wait_until
 
 TOOLS = ("age", "age-keygen", "curl", "zstd")
 

@@ -2,12 +2,9 @@
 
 from __future__ import annotations
 
-import contextlib
-import json
 import random
 import shutil
 import signal
-from datetime import UTC, datetime
 from pathlib import Path
 from urllib.request import urlopen
 
@@ -16,11 +13,7 @@ import pytest
 
 from kvorum.clock import unix_ms
 from kvorum.ops.backup.stores.errors import MANIFEST
-from tests.cluster import start_cluster
-from tests.interop.packages import needs
-from tests.interop.params import extended
-from tests.robustness.calls import Calls
-from tests.runbook.backups import (
+from tests.support.backups import (
     DEADLINE_S,
     History,
     backup_service,
@@ -29,10 +22,15 @@ from tests.runbook.backups import (
     newest_of,
     object_store,
 )
-from tests.runbook.ops_cli import answer_of, kvorum
-from tests.servers import Server, free_port, start_server
-from tests.stock import require_stock_35
-from tests.waiting import wait_until
+from tests.support.calls import Calls
+from tests.support.cluster import start_cluster
+from tests.support.ops_cli import answer_of, kvorum
+from tests.support.packages import needs
+from tests.support.params import extended
+from tests.support.runbook.backup_status import page
+from tests.support.servers import Server, free_port, start_server
+from tests.support.stock import require_stock_35
+from tests.support.waiting import wait_until
 
 KINDS = [
     extended(("kvorum",) * 3, id="kvorum"),
@@ -139,10 +137,6 @@ def test_restore_output_starts_on_kvorum_and_stock(tmp_path: Path) -> None:
                 assert calls.revision() == 1080
 
 
-def iso_ms(unix_ms: int) -> str:
-    return datetime.fromtimestamp(unix_ms / 1000, UTC).isoformat()
-
-
 def test_backup_and_restore_dry_runs_change_nothing(tmp_path: Path) -> None:
     store, data_dir = f"--store={tmp_path}", str(tmp_path / "data")
     with start_server() as server:
@@ -241,12 +235,6 @@ def test_backup_continues_while_one_store_is_down(tmp_path: Path) -> None:
     one, other = (backups_of(str(store)) for store in stores)
     assert one == other
     assert one[-1].newest == 3
-
-
-def page(url: str) -> dict[str, object]:
-    with contextlib.suppress(OSError), urlopen(url) as response:
-        return dict(json.load(response))
-    return {"healthy": False, "last_error": ""}
 
 
 def test_encrypted_backups_need_their_key(tmp_path: Path) -> None:

@@ -14,14 +14,14 @@ from pathlib import Path
 import pytest
 
 from kvorum.proto.rpc_pb2 import HashKVRequest
-from tests.cluster import Cluster, start_cluster
-from tests.programs import run_program
-from tests.robustness.calls import Calls
-from tests.runbook.commands import DOCS, etcdctl, output_of
 from tests.runbook.test_backup_service import keys_of
 from tests.runbook.test_snapshot_restore import etcdutl
-from tests.runbook.writer import Writer
-from tests.servers import Server, start_server
+from tests.support.calls import Calls
+from tests.support.cluster import Cluster, start_cluster
+from tests.support.commands import DOCS, etcdctl, output_of
+from tests.support.programs import run_program
+from tests.support.runbook.writer import Writer
+from tests.support.servers import Server, start_server
 
 KEYS = 30
 SNAPSHOT_FLAGS = ("--snapshot-count=20",)

@@ -9,10 +9,10 @@ import shutil
 
 import pytest
 
-from tests.interop.params import extended
-from tests.runbook.commands import DOCS, shell_blocks
-from tests.runbook.manual_operator import DEADLINE_S, Command, Operator
-from tests.stock import require_stock
+from tests.support.commands import DOCS, shell_blocks
+from tests.support.params import extended
+from tests.support.runbook.manual_operator import DEADLINE_S, Command, Operator
+from tests.support.stock import require_stock
 
 READY = "ready to serve client requests"
 TOOLS = ("curl", "openssl")

@@ -13,10 +13,10 @@ from pathlib import Path
 import pytest
 
 from kvorum.client import Client, TlsOptions
-from tests.certificates import Certificates
-from tests.cluster import Cluster
-from tests.interop.params import extended
-from tests.runbook.commands import CLIENTS, etcdctl, output_of
+from tests.support.certificates import Certificates
+from tests.support.cluster import Cluster
+from tests.support.commands import CLIENTS, etcdctl, output_of
+from tests.support.params import extended
 
 HOSTS = ("127.0.0.2", "127.0.0.3", "127.0.0.4")
 

@@ -12,11 +12,11 @@ from pathlib import Path
 
 import pytest
 
-from tests.cluster import Cluster, start_cluster
-from tests.dns import NameServer
-from tests.interop.params import extended
-from tests.interop.proxy_processes import start_proxy
-from tests.runbook.commands import CLIENTS, etcdctl, output_of
+from tests.support.cluster import Cluster, start_cluster
+from tests.support.commands import CLIENTS, etcdctl, output_of
+from tests.support.dns import NameServer
+from tests.support.params import extended
+from tests.support.proxy_processes import start_proxy
 
 
 @pytest.mark.parametrize("size", [3, extended(5)], ids=["three", "five"])

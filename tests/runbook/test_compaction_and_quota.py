@@ -14,10 +14,10 @@ import pytest
 
 from kvorum.errors import CompactedError
 from kvorum.proto.rpc_pb2 import CompactionRequest, StatusRequest
-from tests.robustness.calls import Calls, status_of
-from tests.runbook.commands import CLIENTS, DEADLINE_S, etcdctl, etcdutl_output, output_of
-from tests.servers import Server, start_server
-from tests.waiting import wait_until
+from tests.support.calls import Calls, status_of
+from tests.support.commands import CLIENTS, DEADLINE_S, etcdctl, etcdutl_output, output_of
+from tests.support.servers import Server, start_server
+from tests.support.waiting import wait_until
 
 QUOTA_BYTES = 2 << 20
 VALUE = b"x" * (64 << 10)

@@ -7,10 +7,10 @@ from pathlib import Path
 
 import pytest
 
-from tests.certificates import Certificates, Pair
-from tests.runbook.commands import etcdctl, output_of, own_address, running_etcd
-from tests.runbook.ops_cli import FAILED, kvorum
-from tests.servers import start_server
+from tests.support.certificates import Certificates, Pair
+from tests.support.commands import etcdctl, output_of, own_address, running_etcd
+from tests.support.ops_cli import FAILED, kvorum
+from tests.support.servers import start_server
 
 SECURED_PORT = 2389
 

@@ -14,13 +14,13 @@ from pathlib import Path
 
 import pytest
 
-from tests.cluster import start_member
-from tests.interop.params import extended
-from tests.runbook.commands import output_of
-from tests.runbook.machine import NOT_HERE
-from tests.runbook.ops_cli import STATE
-from tests.servers import free_port, server_environment
-from tests.waiting import wait_until
+from tests.support.cluster import start_member
+from tests.support.commands import output_of
+from tests.support.ops_cli import STATE
+from tests.support.params import extended
+from tests.support.runbook.machine import NOT_HERE
+from tests.support.servers import free_port, server_environment
+from tests.support.waiting import wait_until
 
 UNSHARE = ("unshare", "--pid", "--fork", "--kill-child", "--mount-proc")
 DEADLINE_S = 60

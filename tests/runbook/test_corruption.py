@@ -9,11 +9,11 @@ from kvorum.mvcc.keyvalue import key_of
 from kvorum.proto.rpc_pb2 import CompactionRequest, DeleteRangeRequest, HashKVRequest, TxnRequest
 from kvorum.storage import Backend
 from kvorum.storage.buckets import KEY
-from tests.cluster import Cluster, start_cluster
-from tests.robustness.calls import Calls
-from tests.runbook.commands import etcdctl, output_of
-from tests.servers import Server
-from tests.waiting import wait_until
+from tests.support.calls import Calls
+from tests.support.cluster import Cluster, start_cluster
+from tests.support.commands import etcdctl, output_of
+from tests.support.servers import Server
+from tests.support.waiting import wait_until
 
 CHECKED = "finished peer corruption check"
 

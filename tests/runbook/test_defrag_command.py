@@ -16,11 +16,10 @@ import pytest
 from kvorum.client import Client
 from kvorum.errors import CompactedError
 from kvorum.proto.rpc_pb2 import CORRUPT, AlarmRequest, DeleteRangeRequest, MemberAddRequest
-from tests.cluster import Cluster, start_cluster
-from tests.interop.params import extended
-from tests.programs import run_python, start_program
-from tests.robustness.calls import Calls
-from tests.runbook.ops_cli import (
+from tests.runbook.test_compaction_and_quota import QUOTA_BYTES, fill
+from tests.support.calls import Calls
+from tests.support.cluster import Cluster, start_cluster
+from tests.support.ops_cli import (
     DEADLINE_S,
     DONE,
     FAILED,
@@ -31,10 +30,11 @@ from tests.runbook.ops_cli import (
     answer_of,
     kvorum,
 )
-from tests.runbook.test_compaction_and_quota import QUOTA_BYTES, fill
-from tests.runbook.writer import Writer
-from tests.servers import free_port, start_server
-from tests.waiting import wait_until
+from tests.support.params import extended
+from tests.support.programs import run_python, start_program
+from tests.support.runbook.writer import Writer
+from tests.support.servers import free_port, start_server
+from tests.support.waiting import wait_until
 
 RULE = "dbQuotaUsage > 0.8 || dbSize - dbSizeInUse > 1024*1024"
 VALUE = b"x" * 100_000

@@ -17,14 +17,14 @@ from kvorum.cli.kvorum.commands.deploy.monitoring import JOBS
 from kvorum.client.calls.methods import ALARM
 from kvorum.ops.deploy.monitoring import alerts_text, dashboard_text
 from kvorum.proto.rpc_pb2 import NOSPACE, AlarmRequest
-from tests.cluster import start_cluster, start_member
-from tests.interop.params import extended
-from tests.runbook.commands import get
-from tests.runbook.machine import ADDRESS, OUTPUT, Machine, start_machine
-from tests.runbook.manual_operator import Operator
-from tests.runbook.ops_cli import DEADLINE_S, kvorum
-from tests.servers import free_port, start_server
-from tests.waiting import wait_until
+from tests.support.cluster import start_cluster, start_member
+from tests.support.commands import get
+from tests.support.ops_cli import DEADLINE_S, kvorum
+from tests.support.params import extended
+from tests.support.runbook.machine import ADDRESS, OUTPUT, Machine, start_machine
+from tests.support.runbook.manual_operator import Operator
+from tests.support.servers import free_port, start_server
+from tests.support.waiting import wait_until
 
 CERTIFICATES = "--cacert /etc/etcd/ca.crt --cert /etc/etcd/root.crt --key /etc/etcd/root.key"
 

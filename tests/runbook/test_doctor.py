@@ -14,16 +14,16 @@ import pytest
 
 from kvorum.proto.rpc_pb2 import WatchCreateRequest
 from kvorum.server.api.metrics import IS_COMPILED
-from tests.cluster import is_kvorum, start_cluster
-from tests.forking import NEW_PROCESS
-from tests.interop.params import extended
-from tests.robustness.calls import Calls
-from tests.runbook.background import background_runs
-from tests.runbook.commands import get, output_of
-from tests.runbook.ops_cli import FAILED, WRONG_USE, answer_of, kvorum
 from tests.runbook.test_compaction_and_quota import QUOTA_BYTES, fill
 from tests.runbook.test_corruption import damage
-from tests.servers import free_port
+from tests.support.background import background_runs
+from tests.support.calls import Calls
+from tests.support.cluster import is_kvorum, start_cluster
+from tests.support.commands import get, output_of
+from tests.support.forking import NEW_PROCESS
+from tests.support.ops_cli import FAILED, WRONG_USE, answer_of, kvorum
+from tests.support.params import extended
+from tests.support.servers import free_port
 
 
 def told(report: dict[str, Any], *severities: str) -> dict[str, str]:

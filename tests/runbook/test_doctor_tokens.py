@@ -11,9 +11,9 @@ from kvorum.ops.doctor import evidence, tokens
 from kvorum.ops.doctor.checks import run_checks
 from kvorum.ops.doctor.findings import Severity
 from kvorum.proto.rpc_pb2 import AuthenticateResponse, StatusResponse
-from tests.cluster import start_cluster
-from tests.unit.client.calls.test_token import GuardedMember
-from tests.unit.client.fakes import client_of
+from tests.support.client.fakes import client_of
+from tests.support.client.guarded_member import GuardedMember
+from tests.support.cluster import start_cluster
 
 
 @pytest.mark.parametrize("keys", ["aa", "ab"])

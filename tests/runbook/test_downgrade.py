@@ -11,12 +11,12 @@ from collections.abc import Iterator
 import pytest
 
 from kvorum.storage.bbolt import is_bolt
-from tests.cluster import Cluster, command_of, start_cluster
-from tests.interop.params import extended
-from tests.runbook.commands import get, output_of
-from tests.runbook.writer import Writer
-from tests.servers import under_test_is_stock
-from tests.waiting import wait_until
+from tests.support.cluster import Cluster, command_of, start_cluster
+from tests.support.commands import get, output_of
+from tests.support.params import extended
+from tests.support.runbook.writer import Writer
+from tests.support.servers import under_test_is_stock
+from tests.support.waiting import wait_until
 
 pytestmark = [
     pytest.mark.skipif(under_test_is_stock(), reason="stock etcd has one format"),

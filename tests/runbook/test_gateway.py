@@ -16,10 +16,10 @@ from typing import Any
 
 import pytest
 
-from tests.programs import run_program
-from tests.runbook.commands import output_of
-from tests.runbook.ops_cli import answer_of
-from tests.servers import Server, start_server
+from tests.support.commands import output_of
+from tests.support.ops_cli import answer_of
+from tests.support.programs import run_program
+from tests.support.servers import Server, start_server
 
 pytestmark = pytest.mark.skipif(shutil.which("curl") is None, reason="no curl")
 

@@ -21,16 +21,16 @@ from kvorum.ops.command_line import flags_of
 from kvorum.ops.deploy.pods import KUBEADM_PKI
 from kvorum.ops.local.cluster import LocalCluster
 from kvorum.tls.authority import Usage
-from tests.certificates import Certificates, Pair
-from tests.chart.test_templates import objects, pods_of
-from tests.interop.params import extended
-from tests.programs import start_program
-from tests.runbook.background import RUN_S, background_runs
-from tests.runbook.ops_cli import DONE, REFUSED, answer_of, kvorum
-from tests.runbook.transcript import DOCS, steps_of
-from tests.servers import free_port
-from tests.stock import require_stock
-from tests.waiting import wait_until
+from tests.support.background import RUN_S, background_runs
+from tests.support.certificates import Certificates, Pair
+from tests.support.chart.templates import objects, pods_of
+from tests.support.ops_cli import DONE, REFUSED, answer_of, kvorum
+from tests.support.params import extended
+from tests.support.programs import start_program
+from tests.support.servers import free_port
+from tests.support.stock import require_stock
+from tests.support.transcript import DOCS, steps_of
+from tests.support.waiting import wait_until
 
 ETCD = (sys.executable, "-m", "kvorum.cli.etcd")
 NETWORK = f"127.{64 + os.getpid() // 256 % 128}.{os.getpid() % 256}"

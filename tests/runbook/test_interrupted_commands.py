@@ -15,16 +15,17 @@ from pathlib import Path
 import pytest
 
 from kvorum.proto.rpc_pb2 import DeleteRangeRequest
-from tests.cluster import Cluster, start_cluster
-from tests.robustness.calls import Calls
-from tests.robustness.replacing import change_program
-from tests.runbook.background import Run, background_runs, start_with_printed_flags
-from tests.runbook.backups import keys_in
-from tests.runbook.commands import own_address
-from tests.runbook.ops_cli import answer_of
 from tests.runbook.test_defrag_command import write_old_revisions
-from tests.runbook.test_member_changes import KINDS, at, new_flags
-from tests.runbook.writer import Writer
+from tests.runbook.test_member_changes import KINDS, new_flags
+from tests.support.background import Run, background_runs, start_with_printed_flags
+from tests.support.backups import keys_in
+from tests.support.calls import Calls
+from tests.support.cluster import Cluster, start_cluster
+from tests.support.commands import own_address
+from tests.support.ops_cli import answer_of
+from tests.support.robustness.replacing import change_program
+from tests.support.runbook.endpoints import at
+from tests.support.runbook.writer import Writer
 
 pytestmark = pytest.mark.soak
 POINTS = 5

@@ -13,11 +13,11 @@ from typing import Any
 import pytest
 
 from kvorum.proto.rpc_pb2 import DeleteRangeRequest, LeaseGrantRequest, LeaseRevokeRequest
-from tests.cluster import start_member
-from tests.interop.params import extended
-from tests.robustness.calls import DEADLINE_S, Calls
-from tests.runbook.ops_cli import NOT_CHECKED, REFUSED, WRONG_USE, answer_of, kvorum
-from tests.servers import Server, start_server
+from tests.support.calls import DEADLINE_S, Calls
+from tests.support.cluster import start_member
+from tests.support.ops_cli import NOT_CHECKED, REFUSED, WRONG_USE, answer_of, kvorum
+from tests.support.params import extended
+from tests.support.servers import Server, start_server
 
 
 @pytest.fixture(scope="module", params=["kvorum", "stock3.4", extended("stock3.5"), "stock3.6"])

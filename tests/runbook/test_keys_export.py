@@ -16,10 +16,10 @@ from kvorum.ops.keys.batches import Skip
 from kvorum.ops.keys.export_file import FILE_BYTES_MAX
 from kvorum.ops.keys.import_keys import import_keys
 from kvorum.proto.auth_pb2 import Permission
-from tests.cluster import start_member
-from tests.programs import start_program
-from tests.runbook.ops_cli import DONE, FAILED, KVORUM, WRONG_USE, answer_of, kvorum
-from tests.seeds import seeds
+from tests.support.cluster import start_member
+from tests.support.ops_cli import DONE, FAILED, KVORUM, WRONG_USE, answer_of, kvorum
+from tests.support.programs import start_program
+from tests.support.seeds import seeds
 
 EVERYTHING = b"\0", b"\0"
 PIECES = [b"/", b"a", b"-", b" ", b"\0", b'"', b"\\", b"\r\n", b"\x1b", b"\xff", b"\xed\xa0\x80"]

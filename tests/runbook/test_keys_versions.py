@@ -6,9 +6,9 @@ import pytest
 
 from kvorum.proto.rpc_pb2 import CompactionRequest, DeleteRangeRequest
 from kvorum.proto.versions import EMULATED_MINORS
-from tests.cluster import start_member
-from tests.robustness.calls import Calls
-from tests.runbook.ops_cli import DONE, REFUSED, answer_of, kvorum
+from tests.support.calls import Calls
+from tests.support.cluster import start_member
+from tests.support.ops_cli import DONE, REFUSED, answer_of, kvorum
 
 
 @pytest.mark.parametrize(

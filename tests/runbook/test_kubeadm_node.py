@@ -14,15 +14,15 @@ import pytest
 import yaml
 
 from kvorum.ops.command_line import flags_of
-from tests.cluster import Cluster
-from tests.crictl import Crictl, image
-from tests.kubectl import Kubectl
-from tests.network.namespace import why_not
-from tests.programs import run_program
-from tests.runbook.commands import output_of
-from tests.runbook.ops_cli import DEADLINE_S, DONE, FAILED, KVORUM_ON_NODE, NOT_CHECKED, REFUSED
-from tests.runbook.test_upgrade_command import at
-from tests.runbook.test_upgrade_local import local_cluster
+from tests.support.cluster import Cluster
+from tests.support.commands import output_of
+from tests.support.crictl import Crictl, image
+from tests.support.kubectl import Kubectl
+from tests.support.network.namespace import why_not
+from tests.support.ops_cli import DEADLINE_S, DONE, FAILED, KVORUM_ON_NODE, NOT_CHECKED, REFUSED
+from tests.support.programs import run_program
+from tests.support.runbook.endpoints import at
+from tests.support.runbook.local_upgrade import local_cluster
 
 IMAGE, STOCK_IMAGE = "localhost/kvorum/etcd:3.6.16-0", "registry.k8s.io/etcd:3.6.5-0"
 UID, KEY = "6d1c6a1e", "/registry/configmaps/kube-system/kubeadm-config"

@@ -11,9 +11,9 @@ import json
 import pytest
 
 from kvorum.ops.keys.kubernetes import decode, object_prefix, to_serializable
-from tests.robustness.calls import Calls
-from tests.runbook.ops_cli import FAILED, WRONG_USE, answer_of, kvorum
-from tests.servers import start_server
+from tests.support.calls import Calls
+from tests.support.ops_cli import FAILED, WRONG_USE, answer_of, kvorum
+from tests.support.servers import start_server
 
 POD = (
     "azhzAAoJCgJ2MRIDUG9kEvIBCnAKA3dlYhIAGgdkZWZhdWx0IgAqA3UtMTIAOABCCAiY147ZBhAAWgoKA2FwcBIDd2"

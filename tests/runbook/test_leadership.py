@@ -10,11 +10,11 @@ from pathlib import Path
 
 import pytest
 
-from tests.cluster import Cluster, start_cluster
-from tests.robustness.calls import Calls, status_of
-from tests.runbook.commands import etcdctl, output_of
-from tests.runbook.writer import Writer
-from tests.waiting import wait_until
+from tests.support.calls import Calls, status_of
+from tests.support.cluster import Cluster, start_cluster
+from tests.support.commands import etcdctl, output_of
+from tests.support.runbook.writer import Writer
+from tests.support.waiting import wait_until
 
 TOLD_S_MAX = 5.0
 VALUE_BYTES = 500_000

@@ -10,24 +10,21 @@ from pathlib import Path
 import pytest
 
 from kvorum.ops.local.cluster import LocalCluster
-from tests.cluster import Cluster, start_cluster
-from tests.interop.params import extended
-from tests.programs import start_program
-from tests.runbook.background import background_runs, start_with_printed_flags
-from tests.runbook.commands import output_of
-from tests.runbook.ops_cli import FAILED, REFUSED, WRONG_USE, answer_of, kvorum
-from tests.runbook.writer import Writer
-from tests.servers import free_port
+from tests.support.background import background_runs, start_with_printed_flags
+from tests.support.cluster import start_cluster
+from tests.support.commands import output_of
+from tests.support.ops_cli import FAILED, REFUSED, WRONG_USE, answer_of, kvorum
+from tests.support.params import extended
+from tests.support.programs import start_program
+from tests.support.runbook.endpoints import at
+from tests.support.runbook.writer import Writer
+from tests.support.servers import free_port
 
 KINDS = {
     "ours": ["kvorum"] * 3,
     "stock": ["stock3.5"] * 3,
     "mixed": ["kvorum3.5", "stock3.5", "kvorum3.5"],
 }
-
-
-def at(cluster: Cluster) -> str:
-    return f"--endpoints={','.join(cluster.endpoints)}"
 
 
 def new_flags() -> list[str]:

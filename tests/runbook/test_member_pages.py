@@ -10,15 +10,15 @@ import sysconfig
 import pytest
 
 from kvorum.storage.bbolt import is_bolt
-from tests.interop.clients import use_every_kind_of_write
-from tests.robustness.calls import Calls
-from tests.runbook.commands import is_well
-from tests.runbook.machine import NOT_HERE
-from tests.runbook.manual_operator import Operator
 from tests.runbook.test_container_init import UNSHARE
 from tests.runbook.test_upgrade_command import move
-from tests.stock import require_stock
-from tests.waiting import wait_until
+from tests.support.calls import Calls
+from tests.support.clients import use_every_kind_of_write
+from tests.support.commands import is_well
+from tests.support.runbook.machine import NOT_HERE
+from tests.support.runbook.manual_operator import Operator
+from tests.support.stock import require_stock
+from tests.support.waiting import wait_until
 
 # The first process of a machine starts the member, and outlives it and its successors.
 INIT = ("sh", "-c", '"$@" & while :; do sleep 1000; done', "init")

@@ -11,12 +11,12 @@ import shutil
 
 import pytest
 
-from tests.cluster import Cluster, start_cluster
-from tests.interop.params import extended
-from tests.runbook.commands import etcdctl
-from tests.runbook.writer import Writer
-from tests.servers import free_port
-from tests.waiting import wait_until
+from tests.support.cluster import Cluster, start_cluster
+from tests.support.commands import etcdctl
+from tests.support.params import extended
+from tests.support.runbook.writer import Writer
+from tests.support.servers import free_port
+from tests.support.waiting import wait_until
 
 DEADLINE_S = 60.0
 

@@ -12,12 +12,12 @@ from kvorum.ops.upgrade.export import Export
 from kvorum.ops.upgrade.process_lookup import Directories
 from kvorum.proto.versions import parse_version
 from kvorum.storage.bbolt import is_bolt
-from tests.cluster import Cluster, command_of, start_member
-from tests.programs import run_program
-from tests.robustness.bad_states import subject_of
-from tests.runbook.commands import output_of
-from tests.runbook.ops_cli import DONE, STATE, kvorum
 from tests.runbook.test_migrate_command import back_to, database_of, migrate
+from tests.support.cluster import Cluster, command_of, start_member
+from tests.support.commands import output_of
+from tests.support.ops_cli import DONE, STATE, kvorum
+from tests.support.programs import run_program
+from tests.support.robustness.bad_states import subject_of
 
 KILLED = 9
 DYING = f"""

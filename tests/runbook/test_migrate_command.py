@@ -16,22 +16,22 @@ from kvorum.ops.upgrade.process_lookup import find_process
 from kvorum.storage.bbolt import is_bolt
 from kvorum.tls.blocks import Block
 from kvorum.tls.pem import write_key
-from tests.cluster import command_of, start_member
-from tests.interop.params import stock_versions
-from tests.interop.test_v2_data import v2
-from tests.runbook.background import background_runs
-from tests.runbook.commands import is_well
 from tests.runbook.kubelet import MIRROR_POD_S, Kubelet
-from tests.runbook.machine import start_machine
-from tests.runbook.ops_cli import DONE, FAILED, REFUSED, WRONG_USE, answer_of, kvorum
-from tests.runbook.test_upgrade_command import at
-from tests.runbook.test_upgrade_local import local_cluster
-from tests.runbook.writer import Writer
-from tests.seeds import seeds
-from tests.servers import server_command
-from tests.stock import ALONE_FLAGS, require_stock
-from tests.unit.auth.key_files import key_of
-from tests.waiting import wait_until
+from tests.support.auth.key_files import key_of
+from tests.support.background import background_runs
+from tests.support.cluster import command_of, start_member
+from tests.support.commands import is_well
+from tests.support.interop.v2 import v2
+from tests.support.ops_cli import DONE, FAILED, REFUSED, WRONG_USE, answer_of, kvorum
+from tests.support.params import stock_versions
+from tests.support.runbook.endpoints import at
+from tests.support.runbook.local_upgrade import local_cluster
+from tests.support.runbook.machine import start_machine
+from tests.support.runbook.writer import Writer
+from tests.support.seeds import seeds
+from tests.support.servers import server_command
+from tests.support.stock import ALONE_FLAGS, require_stock
+from tests.support.waiting import wait_until
 
 
 def migrate(cluster, *flags):

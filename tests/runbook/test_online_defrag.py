@@ -12,12 +12,12 @@ import grpc
 import pytest
 
 from kvorum.storage.lmdb_file import LmdbFile
-from tests.robustness.calls import Calls
-from tests.runbook.commands import CLIENTS, output_of
 from tests.runbook.test_compaction_and_quota import status_fields
-from tests.runbook.writer import Writer
-from tests.servers import Server, start_server, under_test_is_stock
-from tests.waiting import wait_until
+from tests.support.calls import Calls
+from tests.support.commands import CLIENTS, output_of
+from tests.support.runbook.writer import Writer
+from tests.support.servers import Server, start_server, under_test_is_stock
+from tests.support.waiting import wait_until
 
 KEYS = 25
 VALUE = b"x" * 40_000

@@ -12,17 +12,17 @@ import pytest
 import yaml
 
 from kvorum.cli.kvorum.commands.console import LISTEN
-from tests.certificates import Certificates
-from tests.cluster import Cluster
-from tests.interop.params import extended
-from tests.programs import run_program
-from tests.repo.test_make_up import read_welcome, run_up
-from tests.robustness.calls import Calls
-from tests.runbook.commands import DOCS, shell_blocks
-from tests.runbook.manual_operator import Operator
-from tests.runbook.ops_cli import DEADLINE_S, answer_of
-from tests.servers import free_port, start_server
-from tests.waiting import wait_until
+from tests.support.calls import Calls
+from tests.support.certificates import Certificates
+from tests.support.cluster import Cluster
+from tests.support.commands import DOCS, shell_blocks
+from tests.support.make_up import read_welcome, run_up
+from tests.support.ops_cli import DEADLINE_S, answer_of
+from tests.support.params import extended
+from tests.support.programs import run_program
+from tests.support.runbook.manual_operator import Operator
+from tests.support.servers import free_port, start_server
+from tests.support.waiting import wait_until
 
 QUOTA_BYTES = 4 << 20
 

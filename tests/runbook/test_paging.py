@@ -7,10 +7,10 @@ import pytest
 from kvorum.client import Client, ClientOptions, op_put
 from kvorum.ops.keys import reader
 from kvorum.proto.ranges import prefix_range
-from tests.cluster import start_member
-from tests.runbook.ops_cli import DONE, kvorum
 from tests.runbook.test_rolling_operations import counter
-from tests.runbook.writer import Writer
+from tests.support.cluster import start_member
+from tests.support.ops_cli import DONE, kvorum
+from tests.support.runbook.writer import Writer
 
 EVERYTHING = prefix_range(b"")
 

@@ -4,11 +4,11 @@ from pathlib import Path
 
 import pytest
 
-from tests.certificates import Certificates
-from tests.cluster import start_cluster
-from tests.runbook.ops_cli import DONE, REFUSED, kvorum
 from tests.runbook.test_migrate_command import migrate
-from tests.runbook.test_upgrade_command import at
+from tests.support.certificates import Certificates
+from tests.support.cluster import start_cluster
+from tests.support.ops_cli import DONE, REFUSED, kvorum
+from tests.support.runbook.endpoints import at
 
 FAST = ("--heartbeat-interval=30", "--election-timeout=300")
 WARNING = "other members may reject the peer certificate"

@@ -11,15 +11,15 @@ import yaml
 
 from kvorum.ops.upgrade.pod_watch import KUBEADM_WAIT_S
 from kvorum.ops.upgrade.turn import LEASE_ID
-from tests.cluster import Cluster, start_member
-from tests.crictl import Crictl, container, image
-from tests.runbook.background import background_runs
-from tests.runbook.commands import is_well, output_of
 from tests.runbook.kubelet import Kubelet
-from tests.runbook.ops_cli import DONE, FAILED, REFUSED, kvorum
-from tests.runbook.test_upgrade_command import at
-from tests.runbook.test_upgrade_local import local_cluster
-from tests.waiting import wait_until
+from tests.support.background import background_runs
+from tests.support.cluster import Cluster, start_member
+from tests.support.commands import is_well, output_of
+from tests.support.crictl import Crictl, container, image
+from tests.support.ops_cli import DONE, FAILED, REFUSED, kvorum
+from tests.support.runbook.endpoints import at
+from tests.support.runbook.local_upgrade import local_cluster
+from tests.support.waiting import wait_until
 
 NOT_CHECKED = 4
 KVORUM_IMAGE = "registry.example/kvorum/etcd:3.5.26-0"

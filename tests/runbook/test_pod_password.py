@@ -13,9 +13,9 @@ from kvorum.ops.invocation import Invocation
 from kvorum.ops.pod.password import FILE_VARIABLE, read_password
 from kvorum.ops.pod.quorum import QuorumFinder
 from kvorum.ops.pod.release import Release
-from tests.runbook.backups import DEADLINE_S, backup_service, backups_of, newest_of
-from tests.servers import start_server
-from tests.waiting import async_wait_until
+from tests.support.backups import DEADLINE_S, backup_service, backups_of, newest_of
+from tests.support.servers import start_server
+from tests.support.waiting import async_wait_until
 
 
 @pytest.fixture

@@ -13,12 +13,12 @@ import pytest
 
 import kvorum as package
 from kvorum.proto.rpc_pb2 import CORRUPT, AlarmRequest, AlarmResponse, DeleteRangeRequest
-from tests.cluster import start_cluster
-from tests.programs import run_program
-from tests.robustness.calls import Calls
-from tests.runbook.background import background_runs, start_with_printed_flags
-from tests.runbook.commands import OURS, output_of
-from tests.runbook.ops_cli import (
+from tests.runbook.test_compaction_and_quota import QUOTA_BYTES, fill
+from tests.support.background import background_runs, start_with_printed_flags
+from tests.support.calls import Calls
+from tests.support.cluster import start_cluster
+from tests.support.commands import OURS, output_of
+from tests.support.ops_cli import (
     DEADLINE_S,
     FAILED,
     KVORUM,
@@ -28,9 +28,9 @@ from tests.runbook.ops_cli import (
     answer_of,
     kvorum,
 )
-from tests.runbook.test_compaction_and_quota import QUOTA_BYTES, fill
-from tests.servers import free_port, start_server
-from tests.waiting import wait_until
+from tests.support.programs import run_program
+from tests.support.servers import free_port, start_server
+from tests.support.waiting import wait_until
 
 NAMES = {"etcd grpc-proxy", "kvorum keys rollback", "kvorum member replace", "kvorum {}"}
 """Commands that a text names without advising to run them."""

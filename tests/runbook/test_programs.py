@@ -14,10 +14,10 @@ from subprocess import PIPE
 import pytest
 
 from kvorum.client import Client
-from tests.programs import start_program
-from tests.runbook.commands import CLIENTS, output_of
 from tests.runbook.test_compaction_and_quota import status_fields
-from tests.servers import Server, free_port
+from tests.support.commands import CLIENTS, output_of
+from tests.support.programs import start_program
+from tests.support.servers import Server, free_port
 
 
 def test_T1_single_member_leads_and_commits_through_raft(

@@ -10,13 +10,13 @@ from pathlib import Path
 
 import pytest
 
-from tests.cluster import start_cluster, start_member
-from tests.interop.params import extended
-from tests.runbook.background import background_runs, start_with_printed_flags
-from tests.runbook.commands import output_of
-from tests.runbook.ops_cli import FAILED, NOT_CHECKED, answer_of, kvorum
-from tests.servers import free_port
-from tests.waiting import wait_until
+from tests.support.background import background_runs, start_with_printed_flags
+from tests.support.cluster import start_cluster, start_member
+from tests.support.commands import output_of
+from tests.support.ops_cli import FAILED, NOT_CHECKED, answer_of, kvorum
+from tests.support.params import extended
+from tests.support.servers import free_port
+from tests.support.waiting import wait_until
 
 
 def is_listening(port: int) -> bool:

@@ -10,12 +10,12 @@ from pathlib import Path
 
 import pytest
 
-from tests.cluster import start_cluster
-from tests.runbook.backups import keys_in
-from tests.runbook.commands import output_of
-from tests.runbook.ops_cli import DEADLINE_S, FAILED, REFUSED, WRONG_USE, answer_of, kvorum
-from tests.stock import ALONE_FLAGS
-from tests.waiting import wait_until
+from tests.support.backups import keys_in
+from tests.support.cluster import start_cluster
+from tests.support.commands import output_of
+from tests.support.ops_cli import DEADLINE_S, FAILED, REFUSED, WRONG_USE, answer_of, kvorum
+from tests.support.stock import ALONE_FLAGS
+from tests.support.waiting import wait_until
 
 VERSION_ROW = b"clusterVersion3.5.0"
 ONLY_SOCKET_FILES = """\

@@ -11,16 +11,6 @@ import pytest
 
 from kvorum.ops.backup.stores.errors import StoreError
 from kvorum.ops.backup.stores.store import digest_of, open_store, put_bytes, put_verified
-from tests.interop.packages import needs
-from tests.robustness.calls import Calls
-from tests.runbook.backups import (
-    DEADLINE_S,
-    ObjectStore,
-    backup_service,
-    keys_in,
-    newest_of,
-)
-from tests.runbook.ops_cli import FAILED, WRONG_USE, answer_of, kvorum
 from tests.runbook.remote_stores import (
     AZURITE,
     SSHD,
@@ -28,8 +18,12 @@ from tests.runbook.remote_stores import (
     google_server,
     sftp_server,
 )
-from tests.servers import start_server
-from tests.waiting import wait_until
+from tests.support.backups import DEADLINE_S, ObjectStore, backup_service, keys_in, newest_of
+from tests.support.calls import Calls
+from tests.support.ops_cli import FAILED, WRONG_USE, answer_of, kvorum
+from tests.support.packages import needs
+from tests.support.servers import start_server
+from tests.support.waiting import wait_until
 
 needs_sshd = pytest.mark.skipif(not Path(SSHD).exists(), reason="install Debian's openssh-server")
 needs_azurite = pytest.mark.skipif(not AZURITE.exists(), reason="run `make emulators`")

@@ -12,15 +12,15 @@ from pathlib import Path
 
 import pytest
 
-from tests.interop.params import extended
-from tests.robustness.calls import Calls
-from tests.robustness.worker import Worker
-from tests.runbook.backups import backup_service, backups_of, keys_in, newest_of
-from tests.runbook.commands import etcdctl, etcdutl_output, output_of
-from tests.runbook.ops_cli import answer_of
-from tests.runbook.writer import Writer
-from tests.servers import Server, start_server
-from tests.waiting import wait_until
+from tests.support.backups import backup_service, backups_of, keys_in, newest_of
+from tests.support.calls import Calls
+from tests.support.commands import etcdctl, etcdutl_output, output_of
+from tests.support.ops_cli import answer_of
+from tests.support.params import extended
+from tests.support.robustness.worker import Worker
+from tests.support.runbook.writer import Writer
+from tests.support.servers import Server, start_server
+from tests.support.waiting import wait_until
 
 BUMP = 1_000_000
 

@@ -6,12 +6,12 @@ from contextlib import ExitStack
 
 import pytest
 
-from tests.interop.params import extended
-from tests.robustness.calls import Calls
-from tests.runbook.backups import backup_service, backups_of, keys_in
-from tests.runbook.ops_cli import WRONG_USE, answer_of, kvorum
-from tests.servers import start_server
-from tests.waiting import wait_until
+from tests.support.backups import backup_service, backups_of, keys_in
+from tests.support.calls import Calls
+from tests.support.ops_cli import WRONG_USE, answer_of, kvorum
+from tests.support.params import extended
+from tests.support.servers import start_server
+from tests.support.waiting import wait_until
 
 PEER_URL = "http://127.0.0.1:2380"
 """It is only advertised, so that clusters on different ports get the same ID."""

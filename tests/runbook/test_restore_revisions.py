@@ -16,11 +16,11 @@ from kvorum.ops.pod import new_cluster, volume
 from kvorum.ops.pod.settings import PodSettings
 from kvorum.ops.recovery.survivor import Survivor
 from kvorum.proto.rpc_pb2 import WatchCreateRequest
-from tests.cluster import start_member
-from tests.robustness.calls import Calls
-from tests.runbook.backups import keys_in
-from tests.runbook.ops_cli import WRONG_USE, answer_of, kvorum
-from tests.unit.ops.pod.model import release_in
+from tests.support.backups import keys_in
+from tests.support.calls import Calls
+from tests.support.cluster import start_member
+from tests.support.ops.pod.model import release_in
+from tests.support.ops_cli import WRONG_USE, answer_of, kvorum
 
 EVERYTHING = b"\0", b"\0"
 

@@ -11,12 +11,12 @@ import pytest
 
 from kvorum.ops.checks import Checks
 from kvorum.ops.recovery.survivor import Survivor
-from tests.cluster import start_cluster, start_member
-from tests.robustness.calls import Calls
-from tests.runbook.background import background_runs, start_with_printed_flags
-from tests.runbook.ops_cli import WRONG_USE, answer_of, kvorum
-from tests.servers import Server, free_port
-from tests.waiting import wait_until
+from tests.support.background import background_runs, start_with_printed_flags
+from tests.support.calls import Calls
+from tests.support.cluster import start_cluster, start_member
+from tests.support.ops_cli import WRONG_USE, answer_of, kvorum
+from tests.support.servers import Server, free_port
+from tests.support.waiting import wait_until
 
 PEERS = {"m1": "http://127.0.0.1:1", "m2": "http://127.0.0.1:2"}
 INITIAL_CLUSTER = f"--initial-cluster=m1={PEERS['m1']},m2={PEERS['m2']}"

@@ -31,16 +31,16 @@ from kvorum.proto.rpc_pb2 import (
     LeaseGrantRequest,
     LeaseRevokeRequest,
 )
-from tests.cluster import start_cluster, start_member
-from tests.programs import start_program
-from tests.robustness.bad_states import subject_of
-from tests.robustness.calls import Calls
-from tests.runbook.background import background_runs, start_with_printed_flags
-from tests.runbook.ops_cli import DONE, FAILED, NOT_CHECKED, REFUSED, STATE, answer_of, kvorum
 from tests.runbook.test_corruption import damage
-from tests.servers import free_port, server_command
-from tests.stock import require_stock
-from tests.waiting import wait_until
+from tests.support.background import background_runs, start_with_printed_flags
+from tests.support.calls import Calls
+from tests.support.cluster import start_cluster, start_member
+from tests.support.ops_cli import DONE, FAILED, NOT_CHECKED, REFUSED, STATE, answer_of, kvorum
+from tests.support.programs import start_program
+from tests.support.robustness.bad_states import subject_of
+from tests.support.servers import free_port, server_command
+from tests.support.stock import require_stock
+from tests.support.waiting import wait_until
 
 
 def test_loss_is_reported_by_every_command_until_it_is_acknowledged(tmp_path):

@@ -15,11 +15,11 @@ from pathlib import Path
 
 import pytest
 
-from tests.cluster import Cluster, start_cluster
-from tests.runbook.commands import etcdctl, get, output_of
-from tests.runbook.writer import Writer
-from tests.servers import under_test_is_stock
-from tests.waiting import wait_until
+from tests.support.cluster import Cluster, start_cluster
+from tests.support.commands import etcdctl, get, output_of
+from tests.support.runbook.writer import Writer
+from tests.support.servers import under_test_is_stock
+from tests.support.waiting import wait_until
 
 OLD, NEW = "3.2", "3.3"
 HEALTHY = re.compile(

@@ -16,8 +16,8 @@ import pytest
 from kvorum.ops.backup.stores import lock, remote
 from kvorum.ops.backup.stores.errors import StoreError
 from kvorum.ops.backup.stores.store import Store, digest_of, open_store, put_bytes
-from tests.interop.packages import needs
-from tests.seeds import SEED
+from tests.support.packages import needs
+from tests.support.seeds import SEED
 
 pytestmark = [needs("moto", "s3fs")]
 URL = "s3://backups/of/etcd"

@@ -17,10 +17,10 @@ from kvorum.ops.backup.stores import deadlines, ssh
 from kvorum.ops.backup.stores.errors import StoreError
 from kvorum.ops.backup.stores.sftp import SftpStore
 from kvorum.ops.backup.stores.store import digest_of, open_store
-from tests.interop.packages import needs
 from tests.runbook import remote_stores
 from tests.runbook.remote_stores import SSHD, sftp_server
-from tests.seeds import SEED
+from tests.support.packages import needs
+from tests.support.seeds import SEED
 
 pytestmark = [
     pytest.mark.skipif(not Path(SSHD).exists(), reason="install Debian's openssh-server"),

@@ -11,13 +11,11 @@ from pathlib import Path
 
 import pytest
 
-from tests.programs import run_program
-from tests.robustness.calls import Calls
-from tests.runbook.commands import (
-    output_of,
-)
-from tests.servers import start_server
-from tests.stock import require_stock
+from tests.support.calls import Calls
+from tests.support.commands import output_of
+from tests.support.programs import run_program
+from tests.support.servers import start_server
+from tests.support.stock import require_stock
 
 OURS = (sys.executable, "-m", "kvorum.cli.etcdutl")
 KEYS_COUNT = 40

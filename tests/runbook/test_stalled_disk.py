@@ -2,11 +2,11 @@
 
 import pytest
 
-from tests import slow_disk
-from tests.cluster import start_cluster
-from tests.runbook.commands import get
-from tests.runbook.ops_cli import FAILED, REFUSED, kvorum
-from tests.waiting import wait_until
+from tests.support import slow_disk
+from tests.support.cluster import start_cluster
+from tests.support.commands import get
+from tests.support.ops_cli import FAILED, REFUSED, kvorum
+from tests.support.waiting import wait_until
 
 FOREVER_S = 3600
 

@@ -3,9 +3,9 @@
 import re
 
 from kvorum.client import Client
-from tests.cluster import start_cluster
-from tests.runbook.background import background_runs, start_with_printed_flags
-from tests.servers import free_port
+from tests.support.background import background_runs, start_with_printed_flags
+from tests.support.cluster import start_cluster
+from tests.support.servers import free_port
 
 
 async def test_new_member_accepts_the_clusters_jwts_and_other_flags_are_named(tmp_path):

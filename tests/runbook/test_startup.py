@@ -10,9 +10,9 @@ from pathlib import Path
 
 import pytest
 
-from tests.certificates import Certificates
-from tests.runbook.commands import etcdctl, get, is_well, output_of, own_address, running_etcd
-from tests.servers import READY_DEADLINE_S, start_server
+from tests.support.certificates import Certificates
+from tests.support.commands import etcdctl, get, is_well, output_of, own_address, running_etcd
+from tests.support.servers import READY_DEADLINE_S, start_server
 
 
 def peer_variables(address: str) -> dict[str, str]:

@@ -2,14 +2,14 @@
 
 import pytest
 
-from tests.cluster import start_cluster
-from tests.interop.params import extended
-from tests.random_requests import Connection
-from tests.robustness.replacing import change_program
-from tests.runbook.ops_cli import REFUSED, answer_of, kvorum
-from tests.runbook.test_upgrade_command import at
-from tests.runbook.writer import Writer
-from tests.stock import require_stock, start_stock_etcd
+from tests.support.cluster import start_cluster
+from tests.support.ops_cli import REFUSED, answer_of, kvorum
+from tests.support.params import extended
+from tests.support.random_requests import Connection
+from tests.support.robustness.replacing import change_program
+from tests.support.runbook.endpoints import at
+from tests.support.runbook.writer import Writer
+from tests.support.stock import require_stock, start_stock_etcd
 
 
 def become(cluster, index, kind):

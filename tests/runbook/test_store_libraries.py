@@ -8,8 +8,8 @@ import pytest
 from kvorum.ops.backup.stores import remote
 from kvorum.ops.backup.stores.errors import StoreError
 from kvorum.ops.backup.stores.store import open_store, put_bytes
-from tests.interop.packages import needs
 from tests.runbook.object_server import object_server
+from tests.support.packages import needs
 
 pytestmark = [
     pytest.mark.soak,

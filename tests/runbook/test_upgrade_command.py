@@ -5,13 +5,13 @@ from __future__ import annotations
 from pathlib import Path
 
 from kvorum.datadir.status import snapshot_status
-from tests.cluster import Cluster, start_cluster
-from tests.runbook.background import Run, background_runs
-from tests.runbook.ops_cli import FAILED, REFUSED, answer_of, kvorum
-from tests.runbook.test_member_changes import at
 from tests.runbook.test_upgrade_notes import put_v2
-from tests.runbook.writer import Writer
-from tests.waiting import wait_until
+from tests.support.background import Run, background_runs
+from tests.support.cluster import Cluster, start_cluster
+from tests.support.ops_cli import FAILED, REFUSED, answer_of, kvorum
+from tests.support.runbook.endpoints import at
+from tests.support.runbook.writer import Writer
+from tests.support.waiting import wait_until
 
 
 def test_upgrade_check_names_blockers(tmp_path: Path) -> None:

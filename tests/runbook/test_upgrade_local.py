@@ -2,52 +2,25 @@
 
 from __future__ import annotations
 
-import os
-import signal
-from collections.abc import Iterator, Sequence
-from contextlib import contextmanager
 from pathlib import Path
 
 import pytest
 
 from kvorum.ops.upgrade.process_lookup import find_process
-from tests.cluster import Cluster, command_of, start_cluster
-from tests.crictl import Crictl, image
-from tests.forking import NEW_PROCESS
-from tests.runbook.background import background_runs
-from tests.runbook.commands import is_well
 from tests.runbook.kubelet import Kubelet
-from tests.runbook.machine import start_machine
-from tests.runbook.ops_cli import FAILED, STATE, WRONG_USE, answer_of, kvorum
 from tests.runbook.test_interrupted_commands import UPGRADES
-from tests.runbook.test_upgrade_command import at, move
-from tests.runbook.writer import Writer
-from tests.stock import ALONE_FLAGS, require_stock_34, require_stock_35
-from tests.waiting import wait_until
-
-
-@contextmanager
-def local_cluster(kinds: Sequence[str]) -> Iterator[Cluster]:
-    """Members with command lines of their own. The processes in their places are ended too."""
-    flags = ALONE_FLAGS if len(kinds) == 1 else ()
-    with start_cluster(kinds, flags=flags, env=NEW_PROCESS) as cluster:
-        headers = [cluster.status(index).header for index in range(len(kinds))]
-        try:
-            yield cluster
-        finally:
-            for header in headers:
-                if process := find_process(header.cluster_id, header.member_id):
-                    os.kill(process.pid, signal.SIGKILL)
-
-
-def upgrade(cluster: Cluster, version: str = "3.5") -> list[str]:
-    return [
-        "upgrade",
-        "run",
-        at(cluster),
-        f"--to={version}",
-        f"--backup={cluster.folder / 'backup'}",
-    ]
+from tests.runbook.test_upgrade_command import move
+from tests.support.background import background_runs
+from tests.support.cluster import command_of, start_cluster
+from tests.support.commands import is_well
+from tests.support.crictl import Crictl, image
+from tests.support.ops_cli import FAILED, STATE, WRONG_USE, answer_of, kvorum
+from tests.support.runbook.endpoints import at
+from tests.support.runbook.local_upgrade import local_cluster, upgrade
+from tests.support.runbook.machine import start_machine
+from tests.support.runbook.writer import Writer
+from tests.support.stock import ALONE_FLAGS, require_stock_34, require_stock_35
+from tests.support.waiting import wait_until
 
 
 @pytest.fixture

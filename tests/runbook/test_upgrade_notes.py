@@ -24,10 +24,9 @@ from kvorum.client import (
     ConnectDeadlineError,
     DeadlineExceededError,
 )
-from tests.interop.params import stock_versions
-from tests.programs import start_program
-from tests.robustness.calls import Calls, status_of
-from tests.runbook.commands import (
+from tests.runbook.test_rolling_upgrade import HEALTHY
+from tests.support.calls import Calls, status_of
+from tests.support.commands import (
     CLIENTS,
     DEADLINE_S,
     etcdctl,
@@ -36,15 +35,16 @@ from tests.runbook.commands import (
     own_address,
     running_etcd,
 )
-from tests.runbook.test_rolling_upgrade import HEALTHY
-from tests.servers import (
+from tests.support.params import stock_versions
+from tests.support.programs import start_program
+from tests.support.servers import (
     Server,
     is_healthy,
     server_command,
     start_server,
     under_test_is_stock,
 )
-from tests.waiting import wait_until
+from tests.support.waiting import wait_until
 
 MIB = 1 << 20
 INVALID_ARGUMENT, RESOURCE_EXHAUSTED = 3, 8

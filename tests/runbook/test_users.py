@@ -22,10 +22,18 @@ from wsproto import ConnectionType, WSConnection
 from wsproto.events import AcceptConnection, Request, TextMessage
 
 from kvorum.proto import rpc_pb2 as rpc
-from tests.cluster import start_cluster
-from tests.interop.auth_matrix import BAD_TOKEN, DENIED, PASSWORD, Step, Target, secured, step
-from tests.runbook.commands import etcdutl_output
-from tests.servers import Server, start_server
+from tests.support.cluster import start_cluster
+from tests.support.commands import etcdutl_output
+from tests.support.interop.auth_matrix import (
+    BAD_TOKEN,
+    DENIED,
+    PASSWORD,
+    Step,
+    Target,
+    secured,
+    step,
+)
+from tests.support.servers import Server, start_server
 
 ANSWER_S = 20.0
 LOGINS = 60

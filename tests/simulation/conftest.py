@@ -2,9 +2,9 @@
 
 import pytest
 
-from tests.seeds import SEED
 from tests.simulation.cluster import Simulation
 from tests.simulation.world import timeline
+from tests.support.seeds import SEED
 
 
 @pytest.fixture

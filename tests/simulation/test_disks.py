@@ -10,7 +10,6 @@ from kvorum.proto.raftpb import Entry, HardState, Message, Snapshot, SnapshotMet
 from kvorum.server.replication.wal_thread import AppendJob
 from kvorum.wal import WalSnapshot, read_wal, torn_write
 from kvorum.wal.segments import list_segments
-from tests.seeds import SEED
 from tests.simulation import disk_faults, sweep
 from tests.simulation.checks.durability import LATE_INSTALL, SNAP, WAL
 from tests.simulation.checks.durable_wal import ENTRY, LENGTH_BYTES, frames
@@ -18,7 +17,8 @@ from tests.simulation.cluster import Simulation
 from tests.simulation.settings import Settings
 from tests.simulation.world import lies
 from tests.simulation.world.disk import SECTOR_BYTES
-from tests.unit.wal import logs
+from tests.support.seeds import SEED
+from tests.support.wal import logs
 
 SNAPSHOTS = Settings(options={"snapshot_count": 3, "snapshot_catchup_entries": 1})
 FIRST_SEGMENT = f"/{WAL}/{0:016x}-{0:016x}.wal"

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import pytest
 
-from tests.seeds import seeds
 from tests.simulation.core.raft_cluster import RaftCluster
 from tests.simulation.core.raft_run import RoughCluster, run
+from tests.support.seeds import seeds
 
 
 @pytest.mark.parametrize(

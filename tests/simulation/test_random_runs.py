@@ -11,13 +11,13 @@ from functools import cache
 import pytest
 
 from kvorum.proto import rpc_pb2 as rpc
-from tests.seeds import SEED
 from tests.simulation import __main__ as command
 from tests.simulation import mutations, random_run
 from tests.simulation.cluster import Simulation
 from tests.simulation.settings import Settings
 from tests.simulation.world import timeline
 from tests.simulation.world.kernel import Violation
+from tests.support.seeds import SEED
 
 
 @cache

@@ -8,10 +8,10 @@ import pytest
 from kvorum.errors import NoLeaderError, TimeoutLeaderFailError, WireError
 from kvorum.proto import rpc_pb2 as rpc
 from kvorum.storage.buckets import META, STORAGE_VERSION
-from tests.seeds import SEED
 from tests.simulation.cluster import Simulation
 from tests.simulation.faults import Fault, inject
 from tests.simulation.settings import Settings
+from tests.support.seeds import SEED
 
 SLOW_ELECTIONS = {"election_timeout_ms": 8000, "heartbeat_interval_ms": 200}
 

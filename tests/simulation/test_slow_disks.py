@@ -7,7 +7,7 @@ import pytest
 from kvorum.proto import rpc_pb2 as rpc
 from tests.simulation.settings import Settings
 from tests.simulation.test_scenarios import send_puts, suffer
-from tests.unit.rounds import extended
+from tests.support.rounds import extended
 
 TTL_S = 4
 

@@ -8,8 +8,8 @@ from pathlib import Path
 
 from kvorum import Etcd
 from kvorum.testing import EtcdCluster
-from tests.compat.releases import DEADLINE_S, TODAY
-from tests.waiting import wait_until
+from tests.support.releases import DEADLINE_S, TODAY
+from tests.support.waiting import wait_until
 
 
 def test_mtls_cluster_keeps_writes_through_leader_crash(tmp_path: Path, monkeypatch) -> None:

@@ -11,9 +11,9 @@ from pyrage.x25519 import Identity
 from wsproto import ConnectionType, WSConnection
 from wsproto.events import AcceptConnection, Request
 
-from tests.certificates import Certificates
-from tests.compat.releases import DEADLINE_S, TODAY
-from tests.servers import Server, start_server
+from tests.support.certificates import Certificates
+from tests.support.releases import DEADLINE_S, TODAY
+from tests.support.servers import Server, start_server
 
 
 def etcdctl(server: Server, *arguments: str | Path) -> str:

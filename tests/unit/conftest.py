@@ -11,9 +11,9 @@ from kvorum.datadir import restore
 from kvorum.server import bootstrap
 from kvorum.storage import Backend
 from kvorum.wal import Wal
-from tests import forked_worker
-from tests.dns import Zone
-from tests.programs import run_python
+from tests.support import forked_worker
+from tests.support.dns import Zone
+from tests.support.programs import run_python
 from tests.unit.idle_clock import idle_clock
 
 __all__ = ["idle_clock"]

@@ -20,8 +20,8 @@ from kvorum.dialing import dial_blocking, dial_tcp
 from kvorum.embed.discovery_registry import Registered
 from kvorum.embed.discovery_v2 import V2Discovery
 from kvorum.peer.http import PeerConnection, PeerHttpError
-from tests.dns import Zone, black_hole
-from tests.waiting import TIMEOUT_S, in_time
+from tests.support.dns import Zone, black_hole
+from tests.support.waiting import TIMEOUT_S, in_time
 
 BODY = b'{"node": {}}'
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from kvorum import errors
 from kvorum.errors import Code, StatusError, WireError, from_wire, status_of
-from tests.cases import for_each
+from tests.support.cases import for_each
 
 LEAVES = [
     value

@@ -12,9 +12,9 @@ from types import SimpleNamespace
 import pytest
 
 from kvorum import garbage
-from tests.cycles import collector_off
-from tests.servers import free_port, server_environment
-from tests.waiting import TIMEOUT_S, wait_until
+from tests.support.cycles import collector_off
+from tests.support.servers import free_port, server_environment
+from tests.support.waiting import TIMEOUT_S, wait_until
 
 LEAKING = """
 import gc, os, runpy, socket, sys, threading, time, weakref

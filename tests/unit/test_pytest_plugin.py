@@ -14,8 +14,8 @@ import pytest
 
 from kvorum.ops.upgrade.process_lookup import identity_of, is_alive
 from kvorum.testing import EtcdCluster
-from tests.stock import require_stock
-from tests.waiting import wait_until
+from tests.support.stock import require_stock
+from tests.support.waiting import wait_until
 
 pytest_plugins = ["pytester"]
 pytestmark = pytest.mark.integration

@@ -3,8 +3,8 @@ from __future__ import annotations
 import pytest
 
 from kvorum.resolving import dns_resolver, look_up_address, look_up_host, resolve
-from tests.dns import Zone, reverse_name
-from tests.waiting import TIMEOUT_S, wait_until
+from tests.support.dns import Zone, reverse_name
+from tests.support.waiting import TIMEOUT_S, wait_until
 
 ADDRESS = "127.0.0.9"
 

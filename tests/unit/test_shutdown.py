@@ -7,7 +7,7 @@ import asyncio
 import pytest
 
 from kvorum.shutdown import run_to_completion
-from tests.cancelling import cancel_repeatedly
+from tests.support.cancelling import cancel_repeatedly
 
 
 @pytest.mark.parametrize("fails", [False, True])

@@ -8,7 +8,7 @@ import pytest
 
 from kvorum import threads
 from kvorum.threads import start_call
-from tests.waiting import TIMEOUT_S
+from tests.support.waiting import TIMEOUT_S
 
 
 def test_calls_above_the_limit_fail_unless_they_join(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -7,7 +7,7 @@ from typing import Any
 import pytest
 
 from kvorum.proto.versions import EMULATED_MINORS
-from tests.mixes import ADJACENT, mixes, version_of
+from tests.support.mixes import ADJACENT, mixes, version_of
 
 FAR_BELOW_DEFAULT = EMULATED_MINORS[: EMULATED_MINORS.index(version_of("kvorum").short) - 1]
 KINDS = [

@@ -3,7 +3,7 @@
 from pathlib import Path
 
 from tests.interop.mixes.table import each_mix
-from tests.mixes import Mix, Process, run
+from tests.support.mixes import Mix, Process, run
 
 
 @each_mix("join", "join_as_learner")

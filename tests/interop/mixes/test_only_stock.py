@@ -4,7 +4,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.mixes import ADJACENT, STEPS, Mix, Process, mixes, run
+from tests.support.mixes import ADJACENT, STEPS, Mix, Process, mixes, run
 
 KINDS = [(f"stock{running}", f"stock{newcomer}") for running, newcomer in ADJACENT]
 

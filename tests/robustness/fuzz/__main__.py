@@ -6,9 +6,9 @@ import argparse
 import sys
 from pathlib import Path
 
-from tests.robustness.fuzz.harness import FuzzFailure, fuzz, limit_memory
-from tests.robustness.fuzz.requests import ANSWERS_S_MAX
 from tests.robustness.fuzz.targets import ASKED, TARGETS
+from tests.support.robustness.fuzz.harness import FuzzFailure, fuzz, limit_memory
+from tests.support.robustness.fuzz.requests import ANSWERS_S_MAX
 
 
 def main() -> int:

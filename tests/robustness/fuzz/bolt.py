@@ -20,8 +20,8 @@ from kvorum.storage.bbolt.format import (
     PAGE_HEADER,
     fnv1a_64,
 )
-from tests.robustness.fuzz.harness import damage_bytes, interesting, masked, must_name
-from tests.unit.storage.bbolt.forge import SMALL_PAGE, add_freelist, add_pages, build, rows_of
+from tests.support.robustness.fuzz.harness import damage_bytes, interesting, masked, must_name
+from tests.support.storage.bbolt.forge import SMALL_PAGE, add_freelist, add_pages, build, rows_of
 
 # Offset in the meta and bits of: page size, root, freelist, high water, transaction.
 _META_FIELDS = ((8, 32), (16, 64), (32, 64), (40, 64), (48, 64))

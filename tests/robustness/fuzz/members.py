@@ -30,15 +30,15 @@ from kvorum.proto.raftpb import (
     SnapshotMetadata,
 )
 from kvorum.proto.wire import varint
-from tests.robustness.fuzz.harness import damage_bytes, interesting
-from tests.robustness.fuzz.requests import (
+from tests.support.robustness.fuzz.harness import damage_bytes, interesting
+from tests.support.robustness.fuzz.requests import (
     ANSWERS_S_MAX,
     LOOKS_EVERY,
     MEMORY_BYTES_MAX,
     answer_of,
     outcome_of,
 )
-from tests.servers import Server, ServerError, start_server
+from tests.support.servers import Server, ServerError, start_server
 
 FLAGS: Final = ("--heartbeat-interval=20", "--election-timeout=200", "--snapshot-count=50")
 ENDS: Final = ("this member's data was lost", "a member's data was lost")

@@ -14,7 +14,7 @@ from kvorum.proto.raftpb import ConfState, Snapshot, SnapshotMetadata
 from kvorum.proto.wire import varint
 from kvorum.wal import SnapshotFiles, WalSnapshot, read_snapshot
 from kvorum.wal.records import extend_crc
-from tests.robustness.fuzz.harness import damage_bytes, interesting, masked
+from tests.support.robustness.fuzz.harness import damage_bytes, interesting, masked
 
 _LOGGER = logging.getLogger("kvorum.wal.snapfiles")
 _V2_STORE = (

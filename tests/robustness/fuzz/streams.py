@@ -10,7 +10,7 @@ from kvorum.peer.messages import MessageDecoder, MessageEncoder
 from kvorum.peer.msgapp import MsgAppDecoder, MsgAppEncoder
 from kvorum.peer.snapshots import SnapshotReceiver
 from kvorum.proto.raftpb import ConfState, Entry, Message, MessageType, Snapshot, SnapshotMetadata
-from tests.robustness.fuzz.harness import damage_bytes, interesting, masked
+from tests.support.robustness.fuzz.harness import damage_bytes, interesting, masked
 
 KINDS = (b"m", b"a", b"s")
 """First byte of an input: message stream, msgapp stream, snapshot."""

@@ -13,11 +13,11 @@ from random import Random
 
 import pytest
 
-from tests.programs import run_program, run_python
-from tests.robustness.fuzz import harness
-from tests.robustness.fuzz.harness import FuzzFailure, fuzz
 from tests.robustness.fuzz.targets import ASKED, TARGETS
-from tests.seeds import SEED
+from tests.support.programs import run_program, run_python
+from tests.support.robustness.fuzz import harness
+from tests.support.robustness.fuzz.harness import FuzzFailure, fuzz
+from tests.support.seeds import SEED
 
 ROOT = Path(__file__).parents[3]
 VARIABLE = "KVORUM_FUZZ_INPUTS"
@@ -106,7 +106,7 @@ def test_seed_corpus_is_valid(tmp_path: Path, reader: str) -> None:
 def test_huge_allocation_is_reported() -> None:
     """`limit_memory` works: else nothing would be said about memory."""
     code = (
-        "from tests.robustness.fuzz.harness import limit_memory\n"
+        "from tests.support.robustness.fuzz.harness import limit_memory\n"
         "limit_memory()\n"
         "try:\n    bytes(1 << 30)\nexcept MemoryError:\n    print('refused')\n"
     )

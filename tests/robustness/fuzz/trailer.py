@@ -14,7 +14,7 @@ from kvorum.datadir.sha import ChecksumVerifier
 from kvorum.datadir.status import IntegrityError, snapshot_status
 from kvorum.errors import ConfigError, CorruptionError
 from tests.robustness.fuzz.bolt import BoltTarget
-from tests.robustness.fuzz.harness import damage_bytes, masked, must_name
+from tests.support.robustness.fuzz.harness import damage_bytes, masked, must_name
 
 
 class TrailerTarget:

@@ -27,7 +27,7 @@ from kvorum.wal.records import (
     frame_sizes,
     parse_record,
 )
-from tests.robustness.fuzz.harness import damage_bytes, interesting, masked, must_name
+from tests.support.robustness.fuzz.harness import damage_bytes, interesting, masked, must_name
 
 _HEAD = struct.Struct("<QQI")
 SECTOR_BYTES = 512

@@ -8,9 +8,9 @@ from random import Random
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from tests.robustness.linearizability.history import Kind, Operation, settle
-from tests.robustness.linearizability.revisions import problem_by_revisions
-from tests.robustness.linearizability.wgl import is_linearizable, problem_by_values
+from tests.support.robustness.linearizability.history import Kind, Operation, settle
+from tests.support.robustness.linearizability.revisions import problem_by_revisions
+from tests.support.robustness.linearizability.wgl import is_linearizable, problem_by_values
 
 KEY = b"k"
 

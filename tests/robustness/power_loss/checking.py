@@ -15,7 +15,7 @@ from tests.robustness.power_loss.images import Disk, Folder
 from tests.robustness.power_loss.loads import Promises
 from tests.robustness.power_loss.operations import RENAME, Operation, read_operations
 from tests.robustness.power_loss.starting import problem_of
-from tests.seeds import SEED
+from tests.support.seeds import SEED
 
 JUST_AFTER = 20  # operations
 

@@ -8,10 +8,10 @@ from dataclasses import dataclass, field
 import grpc
 
 from kvorum.proto.rpc_pb2 import PutRequest
-from tests.robustness.calls import Calls
 from tests.robustness.power_loss.starting import Promised, value_of
 from tests.robustness.power_loss.watched_disk import WatchedDisk
-from tests.waiting import wait_until
+from tests.support.calls import Calls
+from tests.support.waiting import wait_until
 
 WRITERS = 4
 KEYS = 20

@@ -15,7 +15,7 @@ from kvorum.client import Client
 from kvorum.embed import Config, Member
 from kvorum.mvcc.restore import build_index
 from tests.robustness.power_loss.small_segments import use_small_segments
-from tests.waiting import async_wait_until
+from tests.support.waiting import async_wait_until
 
 START_S = 60.0
 FILLING = (0, 10, 300, 2200, 3000, 6300, 9000)  # whole, and with one or two tails

@@ -9,11 +9,11 @@ from textwrap import dedent
 
 import pytest
 
-from tests.programs import run_python
 from tests.robustness.power_loss.checking import differences
 from tests.robustness.power_loss.images import Disk
 from tests.robustness.power_loss.operations import read_operations
 from tests.robustness.power_loss.watched_disk import WatchedDisk
+from tests.support.programs import run_python
 
 CUTS = 100
 BEGIN = """

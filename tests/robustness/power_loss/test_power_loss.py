@@ -15,16 +15,16 @@ import grpc
 import pytest
 
 from kvorum.proto.rpc_pb2 import DefragmentRequest
-from tests.cluster import Cluster
-from tests.interop.params import extended
-from tests.robustness.calls import Calls
 from tests.robustness.power_loss import small_segments
 from tests.robustness.power_loss.checking import bad_images
 from tests.robustness.power_loss.loads import ANSWER_S, KEYS, Promises, Writers
 from tests.robustness.power_loss.starting import value_of
 from tests.robustness.power_loss.watched_disk import WatchedDisk
-from tests.servers import Server, under_test_is_stock
-from tests.waiting import wait_until
+from tests.support.calls import Calls
+from tests.support.cluster import Cluster
+from tests.support.params import extended
+from tests.support.servers import Server, under_test_is_stock
+from tests.support.waiting import wait_until
 
 PUTS_A_ROUND = 100
 COMPACT_BEHIND = 50

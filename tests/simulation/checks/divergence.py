@@ -14,10 +14,10 @@ from kvorum.proto.lease_pb2 import Lease
 from kvorum.server.apply.state import State
 from kvorum.server.server import EtcdServer
 from kvorum.storage.buckets import ALARM, KEY, LEASE, META, STORAGE_VERSION
-from tests.rows import apply_range
 from tests.simulation.model.model import Model, Summary
 from tests.simulation.model.model_auth import READ, WRITE, Auth
 from tests.simulation.model.model_keys import COMPARE_TARGETS, FROM_KEY, Keys, holds, read
+from tests.support.rows import apply_range
 
 COMPARES = 8
 Comparisons = Iterator[tuple[str, Any, Any]]

@@ -33,10 +33,10 @@ from kvorum.proto.rpc_pb2 import (
     TxnRequest,
 )
 from kvorum.storage import Backend
-from tests.seeds import seeds
-from tests.unit.mvcc.stores import delete_op, put_op, range_op, txn_op
+from tests.support.mvcc.stores import delete_op, put_op, range_op, txn_op
+from tests.support.rounds import rounds
+from tests.support.seeds import seeds
 from tests.unit.proto.test_fast_path import kube_txn
-from tests.unit.rounds import rounds
 
 LEASED = {1: [b"a1"], 2: [b"a1", b"z"]}
 KEYS = [b"a", b"a\0", b"b", b"c", b"d"]

@@ -25,8 +25,8 @@ from kvorum.logs.logger import NO_LOG
 from kvorum.proto.versions import Version
 from kvorum.tls.blocks import Block
 from kvorum.tls.der import INTEGER, SEQUENCE, Element
-from tests.seeds import seeds
-from tests.unit.auth.key_files import key_of, write_keys
+from tests.support.auth.key_files import key_of, write_keys
+from tests.support.seeds import seeds
 
 SECRET = b"of a length that nobody guesses, and which is not written anywhere else"
 

@@ -2,7 +2,7 @@ from __future__ import annotations
 
 from kvorum.auth import simple_token
 from kvorum.auth.simple_token import SimpleTokens, index_of, new_token_secret
-from tests.unit.server.members import Clock
+from tests.support.server.members import Clock
 
 TTL_S = 10.0
 

@@ -32,7 +32,7 @@ from kvorum.proto import raft_auth_pb2 as requests
 from kvorum.proto.auth_pb2 import Permission, User
 from kvorum.storage import Backend
 from kvorum.storage.buckets import AUTH, AUTH_REVISION, AUTH_ROLES, AUTH_USERS, MARKS, encode_u64
-from tests.seeds import seeds
+from tests.support.seeds import seeds
 
 UMLAUT = b"b\xfcrger"
 """As a terminal writes it that is not set to UTF-8. Stock members take such names."""

@@ -14,7 +14,7 @@ from kvorum.client import Client
 from kvorum.client.calls import methods
 from kvorum.errors import WireError
 from kvorum.proto.rpc_pb2 import AuthenticateResponse
-from tests.unit.client.fakes import _METHODS, FakeMember, fail
+from tests.support.client.fakes import _METHODS, FakeMember, fail
 
 STALL, CLOSE, END = "stall", "close", "end with OK"
 Fault = WireError | str

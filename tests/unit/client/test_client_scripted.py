@@ -29,10 +29,10 @@ from kvorum.client import (
 )
 from kvorum.client.calls import methods
 from kvorum.errors import Code, StatusError, WireError, status_of
-from tests.seeds import SEED
-from tests.servers import Server, start_server
+from tests.support.client.fakes import Proxy, serving
+from tests.support.seeds import SEED
+from tests.support.servers import Server, start_server
 from tests.unit.client.conftest import Clock
-from tests.unit.client.fakes import Proxy, serving
 from tests.unit.client.scripted import (
     CLOSE,
     END,

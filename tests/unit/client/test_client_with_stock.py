@@ -12,10 +12,10 @@ from kvorum.client import (
     prefix_range,
 )
 from kvorum.errors import CompactedError, LeaseNotFoundError
-from tests.servers import Server, start_server
-from tests.stock import require_stock_35
+from tests.support.client.fakes import Proxy
+from tests.support.servers import Server, start_server
+from tests.support.stock import require_stock_35
 from tests.unit.client.conftest import Clock
-from tests.unit.client.fakes import Proxy
 
 pytestmark = pytest.mark.integration
 

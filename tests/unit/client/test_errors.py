@@ -15,8 +15,8 @@ from kvorum.client import Client, ConnectionFailedError, DeadlineExceededError
 from kvorum.client.calls.classify import is_transient
 from kvorum.client.calls.status import wire_error
 from kvorum.errors import Code, KvorumError, RequestError, StatusError, TransientError
-from tests.cases import for_each
-from tests.servers import free_port
+from tests.support.cases import for_each
+from tests.support.servers import free_port
 
 CLASSES = {
     value.__name__: value

@@ -31,10 +31,10 @@ from kvorum.proto.rpc_pb2 import (
     LeaseKeepAliveResponse,
     LeaseRevokeResponse,
 )
-from tests.seeds import seeds
+from tests.support.client.fakes import FakeMember, Proxy, client_of, fail, failing_stream, serving
+from tests.support.seeds import seeds
+from tests.support.waiting import async_wait_until
 from tests.unit.client.conftest import Clock
-from tests.unit.client.fakes import FakeMember, Proxy, client_of, fail, failing_stream, serving
-from tests.waiting import async_wait_until
 
 NO_PINGS = ClientOptions(keepalive_time_s=1e6)
 QUICK = ClientOptions(dial_timeout_s=0.1)

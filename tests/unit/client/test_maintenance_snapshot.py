@@ -20,8 +20,8 @@ from kvorum.client import (
 from kvorum.client.calls.methods import AUTHENTICATE, SNAPSHOT
 from kvorum.errors import InvalidAuthTokenError, NoLeaderError, StatusError
 from kvorum.proto.rpc_pb2 import AuthenticateResponse, SnapshotResponse
-from tests.unit.client.fakes import FakeMember, client_of, fail, failing_stream
-from tests.waiting import in_time
+from tests.support.client.fakes import FakeMember, client_of, fail, failing_stream
+from tests.support.waiting import in_time
 
 PIECES = [(6, b"abcd"), (2, b"efgh"), (0, b"ij"), (0, b"x" * 32)]
 

@@ -13,7 +13,7 @@ from kvorum.client import ClientOptions, DeadlineExceededError, pages
 from kvorum.client.pages import Pages
 from kvorum.proto.kv_pb2 import KeyValue
 from kvorum.proto.rpc_pb2 import RangeResponse, ResponseHeader
-from tests.seeds import seeds
+from tests.support.seeds import seeds
 
 
 class Store:

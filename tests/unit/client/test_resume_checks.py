@@ -11,9 +11,9 @@ from kvorum import AsyncEtcd
 from kvorum.errors import NoLeaderError
 from kvorum.proto.kv_pb2 import Event, KeyValue
 from kvorum.proto.rpc_pb2 import RangeRequest, RangeResponse, WatchResponse
-from tests.unit.client.fakes import Proxy, serving
+from tests.support.client.fakes import Proxy, serving
+from tests.support.waiting import async_wait_until
 from tests.unit.client.test_watch_stream_recovery import QUICK, HistoryMember
-from tests.waiting import async_wait_until
 
 both_breaks = pytest.mark.parametrize("cause", ["connection", "no leader"])
 

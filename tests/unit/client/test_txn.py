@@ -16,7 +16,7 @@ from kvorum.client import (
 from kvorum.client.calls.methods import TXN
 from kvorum.client.txn import RELATIONS, Relation
 from kvorum.proto.rpc_pb2 import Compare, TxnRequest, TxnResponse
-from tests.unit.client.fakes import FakeMember, serving
+from tests.support.client.fakes import FakeMember, serving
 
 
 @pytest.mark.parametrize("relation", RELATIONS)

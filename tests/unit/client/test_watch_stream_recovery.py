@@ -35,13 +35,13 @@ from kvorum.proto.rpc_pb2 import (
     WatchRequest,
     WatchResponse,
 )
-from tests.interop.test_client_auth import ann, member_with_users, next_value
-from tests.servers import Server, free_port, start_server
+from tests.support.client.fakes import Proxy, client_of, fail, serving
+from tests.support.servers import Server, free_port, start_server
+from tests.support.users import ann, member_with_users, next_value
+from tests.support.waiting import async_wait_until
 from tests.unit.client.conftest import Clock
-from tests.unit.client.fakes import Proxy, client_of, fail, serving
 from tests.unit.client.watch_member import WatchMember, revisions
 from tests.unit.embed.test_member import config_of
-from tests.waiting import async_wait_until
 
 QUICK = ClientOptions(timeout_s=20, watch_progress_interval_s=0.02, retry_delay_s_max=0.02)
 

@@ -23,9 +23,9 @@ from kvorum.proto.rpc_pb2 import (
     ResponseHeader,
     WatchResponse,
 )
-from tests.unit.client.fakes import FakeMember, Proxy, client_of, serving
+from tests.support.client.fakes import FakeMember, Proxy, client_of, serving
+from tests.support.waiting import async_wait_until
 from tests.unit.client.watch_member import WatchMember, revisions
-from tests.waiting import async_wait_until
 
 
 @pytest.fixture

@@ -16,7 +16,7 @@ from kvorum.proto.rpc_pb2 import (
     WatchRequest,
     WatchResponse,
 )
-from tests.unit.client.fakes import FakeMember, fail
+from tests.support.client.fakes import FakeMember, fail
 
 
 class WatchMember(FakeMember):

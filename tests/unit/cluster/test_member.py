@@ -6,7 +6,7 @@ from hypothesis import strategies as st
 
 from kvorum.cluster.member import Member
 from kvorum.errors import DecodeError
-from tests.cases import for_each
+from tests.support.cases import for_each
 
 _TEXT = st.text(st.characters(exclude_categories=["Cs"]), max_size=10)
 

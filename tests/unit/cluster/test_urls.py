@@ -17,7 +17,7 @@ from kvorum.cluster.urls import (
     with_port,
 )
 from kvorum.errors import ConfigError
-from tests.cases import for_each
+from tests.support.cases import for_each
 
 
 @for_each(

@@ -17,8 +17,8 @@ from kvorum.errors import DecodeError
 from kvorum.proto.raftpb import ConfState, Snapshot, SnapshotMetadata
 from kvorum.proto.versions import Version
 from kvorum.proto.wire import delimited, varint
-from tests.cases import for_each
-from tests.stock import start_stock_etcd
+from tests.support.cases import for_each
+from tests.support.stock import start_stock_etcd
 
 A = Member(id=0xA, peer_urls=("http://a:1",), name="a", client_urls=("http://a:2",))
 LEARNER = Member(id=0xB, peer_urls=("http://b:1",), is_learner=True)

@@ -11,7 +11,7 @@ from kvorum.proto.versions import (
     parse_version,
     server_version,
 )
-from tests.cases import for_each
+from tests.support.cases import for_each
 
 
 def test_versions_round_trip_and_compare_numerically() -> None:

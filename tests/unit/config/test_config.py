@@ -8,7 +8,7 @@ import pytest
 from kvorum.config.config import Config
 from kvorum.errors import ConfigError
 from kvorum.proto.versions import Version
-from tests.cases import for_each
+from tests.support.cases import for_each
 
 
 def test_default_config_uses_standard_ports() -> None:

@@ -16,9 +16,9 @@ from kvorum.config.config import Config
 from kvorum.config.file import read_config_file
 from kvorum.config.flags import FLAGS
 from kvorum.errors import ConfigError
-from tests.cases import for_each
-from tests.seeds import seeds
-from tests.unit.rounds import rounds
+from tests.support.cases import for_each
+from tests.support.rounds import rounds
+from tests.support.seeds import seeds
 
 _DECODING = "error unmarshaling JSON: while decoding JSON: json: cannot unmarshal"
 

@@ -16,9 +16,9 @@ from kvorum.config.flags import FLAGS, IGNORED, SUPPORTED
 from kvorum.config.gates import GATES, feature_values
 from kvorum.errors import ConfigError
 from kvorum.option import Kind
-from tests.programs import run_program
-from tests.source import tree_of
-from tests.stock import require_stock_35
+from tests.support.programs import run_program
+from tests.support.source import tree_of
+from tests.support.stock import require_stock_35
 
 # In 3.5 and gone, or of another default, in the 3.6 that we present ourselves as.
 _ONLY_35 = {

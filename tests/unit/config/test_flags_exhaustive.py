@@ -23,9 +23,9 @@ from kvorum.config.flags import FLAGS, SUPPORTED, UNSUPPORTED
 from kvorum.errors import ConfigError
 from kvorum.logs.logger import NO_LOG
 from kvorum.option import Kind
-from tests.cases import for_each
-from tests.programs import run_program
-from tests.stock import require_stock_35
+from tests.support.cases import for_each
+from tests.support.programs import run_program
+from tests.support.stock import require_stock_35
 from tests.unit.config.flag_values import SPECIAL, WRONG_IN_FILE, Case, case_of
 
 WITHOUT_FIELD = {"feature-gates"}

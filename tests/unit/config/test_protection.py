@@ -6,7 +6,7 @@ from kvorum.cli.etcd.flags import load
 from kvorum.config.config import Config
 from kvorum.config.protection import UnprotectedError
 from kvorum.logs.logger import NO_LOG
-from tests.cases import for_each
+from tests.support.cases import for_each
 
 PAIR = "cert-file: c, key-file: k"
 CA = "trusted-ca-file: ca"

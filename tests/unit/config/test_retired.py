@@ -9,7 +9,7 @@ import pytest
 from kvorum.cli.etcd.flags import Exit, load
 from kvorum.errors import ConfigError
 from kvorum.logs.logger import NO_LOG, Event, Logger
-from tests.cases import for_each
+from tests.support.cases import for_each
 
 
 @pytest.mark.parametrize(

@@ -9,7 +9,7 @@ from kvorum.config.values import (
     parse_uint,
 )
 from kvorum.errors import ConfigError
-from tests.cases import for_each
+from tests.support.cases import for_each
 
 
 @for_each(

@@ -4,7 +4,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.unit.datadir.files import make_database, make_snapshot, without_hash
+from tests.support.datadir.files import make_database, make_snapshot, without_hash
 
 
 @pytest.fixture

@@ -11,7 +11,7 @@ from kvorum.datadir.baseline import DatabaseBaseline, differences
 from kvorum.mvcc.revision import row_key
 from kvorum.storage.buckets import encode_u64
 from kvorum.storage.files import Row
-from tests.seeds import seeds
+from tests.support.seeds import seeds
 
 OTHER_BUCKETS = (b"authUsers", b"authRoles", b"lease", b"alarm")
 

@@ -19,9 +19,9 @@ from kvorum.errors import ConfigError, CorruptionError
 from kvorum.storage import Backend
 from kvorum.storage.buckets import KEY
 from kvorum.storage.files import open_database
-from tests.programs import start_program
-from tests.seeds import SEED
-from tests.unit.datadir.files import make_database, make_snapshot, without_hash
+from tests.support.datadir.files import make_database, make_snapshot, without_hash
+from tests.support.programs import start_program
+from tests.support.seeds import SEED
 
 CODE = (
     "import sys; from pathlib import Path; from kvorum.datadir.defrag import defrag\n"

@@ -24,8 +24,8 @@ from kvorum.proto.rpc_pb2 import (
 )
 from kvorum.proto.versions import MIN_CLUSTER_VERSION
 from kvorum.wal import Wal, WalSnapshot
-from tests.odd_requests import nested_txn
-from tests.unit.datadir.files import LONG_NAME, PASSWORD
+from tests.support.datadir.files import LONG_NAME, PASSWORD
+from tests.support.odd_requests import nested_txn
 
 SECRET = "pass word"
 

@@ -10,9 +10,9 @@ from kvorum.datadir.hashkv import FileHash, file_hash_kv
 from kvorum.errors import CompactedError, FutureRevisionError
 from kvorum.mvcc.version_compat import V3_6
 from kvorum.storage import Backend
-from tests.unit.datadir.files import make_snapshot
-from tests.unit.mvcc.leases import LeaseBook
-from tests.unit.mvcc.stores import Client
+from tests.support.datadir.files import make_snapshot
+from tests.support.mvcc.leases import LeaseBook
+from tests.support.mvcc.stores import Client
 
 Step = tuple[str, int]
 STEPS = st.lists(

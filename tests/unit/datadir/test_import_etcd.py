@@ -49,8 +49,8 @@ from kvorum.storage.buckets import (
     member_key,
 )
 from kvorum.wal import WalSnapshot, read_wal
-from tests.unit.datadir.stock_directory import OTHER, OWN, TERM_NOW, StockDirectory, write_bolt
-from tests.unit.server.members import founding, options_of
+from tests.support.datadir.stock_directory import OTHER, OWN, TERM_NOW, StockDirectory, write_bolt
+from tests.support.server.members import founding, options_of
 
 LOCK_WAIT_S = 0.2
 

@@ -22,9 +22,9 @@ from kvorum.mvcc.version_compat import V3_6
 from kvorum.storage import Backend
 from kvorum.storage.buckets import LEASE, lease_key
 from kvorum.storage.files import open_database
-from tests.unit.datadir.files import make_snapshot
-from tests.unit.mvcc.leases import LeaseBook
-from tests.unit.mvcc.stores import Client
+from tests.support.datadir.files import make_snapshot
+from tests.support.mvcc.leases import LeaseBook
+from tests.support.mvcc.stores import Client
 
 STEPS = st.lists(st.tuples(st.booleans(), st.integers(0, 4)), max_size=30)
 

@@ -32,8 +32,8 @@ from kvorum.storage.buckets import (
 )
 from kvorum.storage.files import open_database
 from kvorum.wal import SnapshotFiles, Wal, WalSnapshot, read_wal, valid_snapshot_entries
-from tests.unit.datadir.stock_directory import OTHER, OWN, StockDirectory
-from tests.unit.server.members import founding, options_of, put_many, running
+from tests.support.datadir.stock_directory import OTHER, OWN, StockDirectory
+from tests.support.server.members import founding, options_of, put_many, running
 
 
 def rows(data_dir: Path, bucket: Bucket) -> dict[bytes, bytes]:

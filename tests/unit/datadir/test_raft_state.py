@@ -8,7 +8,7 @@ import pytest
 from kvorum.datadir.raft_state import read_raft_state
 from kvorum.proto.raftpb import ConfChange, ConfState, Entry, EntryType, HardState
 from kvorum.wal import WalSnapshot
-from tests.unit.wal.logs import create, entries
+from tests.support.wal.logs import create, entries
 
 
 def addition(index, member_id):

@@ -24,15 +24,15 @@ from kvorum.errors import ConfigError, CorruptionError, KvorumError
 from kvorum.logs.logger import NO_LOG, Event, Logger
 from kvorum.storage.files import open_database
 from kvorum.wal import Wal
-from tests.seeds import SEED
-from tests.unit.datadir.files import (
+from tests.support.datadir.files import (
     blocked_restore,
     make_database,
     names_below,
     options,
     start_restore,
 )
-from tests.unit.storage.bbolt.forge import all_rows
+from tests.support.seeds import SEED
+from tests.support.storage.bbolt.forge import all_rows
 
 PEER = "http://10.0.0.1:2380"
 

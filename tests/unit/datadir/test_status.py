@@ -14,9 +14,9 @@ from kvorum.errors import ConfigError, CorruptionError
 from kvorum.mvcc.revision import row_key
 from kvorum.storage import Backend
 from kvorum.storage.buckets import AUTH_USERS, KEY
-from tests.programs import run_python
-from tests.rows import hash_all
-from tests.unit.datadir.files import LONG_NAME, make_snapshot
+from tests.support.datadir.files import LONG_NAME, make_snapshot
+from tests.support.programs import run_python
+from tests.support.rows import hash_all
 
 
 def test_database_and_its_snapshot_have_same_status(

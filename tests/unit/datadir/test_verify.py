@@ -16,7 +16,7 @@ from kvorum.storage import Backend
 from kvorum.storage.buckets import CONSISTENT_INDEX, META, encode_u64
 from kvorum.wal import Wal, WalSnapshot
 from kvorum.wal.segments import open_locked
-from tests.unit.datadir.files import options
+from tests.support.datadir.files import options
 
 SEGMENT = f"member/wal/{0:016x}-{0:016x}.wal"
 SNAP = f"member/snap/{1:016x}-{1:016x}.snap"

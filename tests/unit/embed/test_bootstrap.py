@@ -10,7 +10,7 @@ from kvorum.cluster.ids import hex_id
 from kvorum.config.config import Config
 from kvorum.embed.bootstrap import build_new_cluster
 from kvorum.errors import ConfigError
-from tests.cases import for_each
+from tests.support.cases import for_each
 
 _PEER = "http://127.0.0.1:45971"
 

@@ -15,11 +15,11 @@ from kvorum.embed.tls import Security
 from kvorum.errors import ConfigError
 from kvorum.logs.logger import NO_LOG
 from kvorum.peer.http import PeerConnection
-from tests.dns import Zone
-from tests.unit.embed.clusters import member_of, new_url
+from tests.support.dns import Zone
+from tests.support.embed.clusters import member_of, new_url
+from tests.support.waiting import TIMEOUT_S, async_wait_until, in_time
 from tests.unit.idle_clock import IdleClock
 from tests.unit.peer.transports import Handler, answer_head, fake_peer
-from tests.waiting import TIMEOUT_S, async_wait_until, in_time
 
 OWN_URL = "http://127.0.0.1:1"
 

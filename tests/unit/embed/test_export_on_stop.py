@@ -15,9 +15,9 @@ from kvorum.errors import ConfigError
 from kvorum.logs.logger import Event, Level, Logger
 from kvorum.proto.versions import Version
 from kvorum.storage.bbolt import is_bolt
-from tests.servers import free_port
+from tests.support.servers import free_port
+from tests.support.waiting import TIMEOUT_S, in_time
 from tests.unit.embed.test_member import config_of, put_and_get
-from tests.waiting import TIMEOUT_S, in_time
 
 
 def is_stocks(data_dir: Path) -> bool:

@@ -15,9 +15,9 @@ from kvorum.embed import Member
 from kvorum.errors import ConfigError
 from kvorum.rpc import admission
 from kvorum.server.scheduling.time_budget import Background, call_in_turn
-from tests.servers import free_port
+from tests.support.servers import free_port
+from tests.support.waiting import TIMEOUT_S, in_time
 from tests.unit.embed.test_member import ANY_PORT, config_of
-from tests.waiting import TIMEOUT_S, in_time
 
 
 async def ask(url: str, path: str) -> str:

@@ -13,7 +13,7 @@ import pytest
 from kvorum.client import Client
 from kvorum.embed import Config, Member
 from kvorum.errors import ConfigError
-from tests.servers import start_server
+from tests.support.servers import start_server
 
 ANY_PORT = "http://127.0.0.1:0"
 

@@ -14,9 +14,9 @@ from kvorum.client import Client, ClientOptions, TlsOptions
 from kvorum.embed import Config, Member
 from kvorum.errors import ConfigError, CorruptionError, DeadlineError, KvorumError, WireError
 from kvorum.wal import lock_newest
-from tests.cancelling import cancel_repeatedly
-from tests.servers import free_port
-from tests.waiting import in_time
+from tests.support.cancelling import cancel_repeatedly
+from tests.support.servers import free_port
+from tests.support.waiting import in_time
 
 ANY_PORT = ("http://127.0.0.1:0",)
 DEADLINE_S = 60.0

@@ -8,9 +8,9 @@ from pathlib import Path
 import pytest
 
 from kvorum.embed import Member
-from tests.unit.embed.clusters import cluster_of_three, member_of, new_url, slow_down
-from tests.unit.server.members import put_many
-from tests.waiting import async_wait_until
+from tests.support.embed.clusters import cluster_of_three, member_of, new_url, slow_down
+from tests.support.server.members import put_many
+from tests.support.waiting import async_wait_until
 
 pytestmark = pytest.mark.usefixtures("forked_workers")
 

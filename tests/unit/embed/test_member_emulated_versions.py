@@ -16,8 +16,8 @@ from kvorum.client import Client
 from kvorum.embed import Member
 from kvorum.logs.logger import NO_LOG
 from kvorum.proto.versions import EMULATED_MINORS, SERVER_VERSIONS, parse_version
-from tests.servers import start_server
-from tests.stock import require_stock_34
+from tests.support.servers import start_server
+from tests.support.stock import require_stock_34
 from tests.unit.embed.test_member import config_of
 
 PREFIXES = {

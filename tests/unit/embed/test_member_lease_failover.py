@@ -7,8 +7,8 @@ from pathlib import Path
 import pytest
 
 from kvorum.proto.rpc_pb2 import LeaseGrantRequest
-from tests.unit.embed.clusters import cluster_of_three
-from tests.waiting import async_wait_until
+from tests.support.embed.clusters import cluster_of_three
+from tests.support.waiting import async_wait_until
 
 TTL_S = 600
 

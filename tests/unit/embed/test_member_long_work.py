@@ -17,10 +17,10 @@ from kvorum.proto.rpc_pb2 import RangeRequest
 from kvorum.rpc.gateway import stream
 from kvorum.server.scheduling import time_budget
 from kvorum.server.scheduling.time_budget import IN_PROCESS, Background
-from tests.seeds import SEED
+from tests.support.seeds import SEED
+from tests.support.server.members import put_nowait
+from tests.support.waiting import async_wait_until
 from tests.unit.embed.test_member_range_stream import ALL, config_of
-from tests.unit.server.members import put_nowait
-from tests.waiting import async_wait_until
 
 KEYS = 1500
 

@@ -22,12 +22,12 @@ from kvorum.logs.logger import Event, Logger
 from kvorum.pinned import FilesLostError
 from kvorum.server.maintenance import file_monitor
 from kvorum.storage.bbolt import is_bolt
-from tests.robustness.test_cluster_disk_full import NO_MOUNT
-from tests.servers import http_request
-from tests.unit.embed.clusters import cluster_of_three
+from tests.support.embed.clusters import cluster_of_three
+from tests.support.server.members import NEVER_S, put, put_many
+from tests.support.servers import http_request
+from tests.support.small_disk import NO_MOUNT
+from tests.support.waiting import TIMEOUT_S, async_wait_until, in_time
 from tests.unit.embed.test_member import config_of, open_files_below, put_and_get
-from tests.unit.server.members import NEVER_S, put, put_many
-from tests.waiting import TIMEOUT_S, async_wait_until, in_time
 
 pytestmark = pytest.mark.usefixtures("forked_workers")
 DATABASE = "member/snap/db"

@@ -7,7 +7,7 @@ import pytest
 
 from kvorum.proto.capabilities import MEMBERSHIP_REQUESTS
 from kvorum.server.membership import publish
-from tests.mixes import ADJACENT, STEPS, Embedded, Mix, mixes, run, version_of
+from tests.support.mixes import ADJACENT, STEPS, Embedded, Mix, mixes, run, version_of
 
 pytestmark = pytest.mark.usefixtures("forked_workers")
 

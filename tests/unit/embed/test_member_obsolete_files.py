@@ -1,8 +1,8 @@
 """Files that a member only wants to delete never stop it."""
 
-from tests.robustness.calls import Calls
-from tests.servers import start_server
-from tests.waiting import wait_until
+from tests.support.calls import Calls
+from tests.support.servers import start_server
+from tests.support.waiting import wait_until
 
 LEFTOVERS = (
     "snap/0000000000000001-0000000000000001.snap",

@@ -13,7 +13,7 @@ from kvorum.errors import Code, CompactedError, FutureRevisionError, StatusError
 from kvorum.proto.rpc_pb2 import RangeRequest, RangeResponse
 from kvorum.proto.versions import Version
 from kvorum.rpc.metrics.calls import CallMetrics
-from tests.servers import Server, start_server
+from tests.support.servers import Server, start_server
 from tests.unit.embed import test_member
 
 ALL = RangeRequest(key=b"\0", range_end=b"\0")

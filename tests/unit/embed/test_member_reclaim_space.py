@@ -11,7 +11,7 @@ from typing import Any
 import lmdb
 import pytest
 
-from kvorum.client import Client, ClientOptions, op_put
+from kvorum.client import Client, op_put
 from kvorum.embed import Member
 from kvorum.errors import NoSpaceError
 from kvorum.server.maintenance import defrag_space, nospace
@@ -19,40 +19,15 @@ from kvorum.storage.buckets import BUCKETS, KEY, REVISION_BYTES
 from kvorum.storage.bulk import BulkWriter
 from kvorum.storage.layouts import HEADS_TABLE
 from kvorum.storage.lmdb_file import LmdbFile
-from tests.rows import revision_key
-from tests.unit.embed.clusters import cluster_of_three, member_of, new_url
-from tests.unit.server.fakes import Events, recording_log
-from tests.waiting import async_wait_until
+from tests.support.embed.clusters import cluster_of_three, member_of, new_url
+from tests.support.embed.quota import FULL, OPTIONS, QUOTA, VALUE, fill, log_of
+from tests.support.rows import revision_key
+from tests.support.server.fakes import recording_log
+from tests.support.waiting import async_wait_until
 
 pytestmark = pytest.mark.usefixtures("forked_workers")
 
-DEADLINE_S = 60.0
-"""Three members, and processes that copy their databases, share a core or two."""
-OPTIONS = ClientOptions(timeout_s=DEADLINE_S)
-QUOTA = 2 << 20
-VALUE = b"v" * 20_000
 ROOM = "disarmed the NOSPACE alarm: enough space was freed"
-FULL = "cannot recover from NOSPACE; writes are rejected"
-
-
-def log_of(member: Member) -> Events:
-    """What the member's upkeep tells from now on."""
-    log, events = recording_log()
-    upkeep = member.server.maintenance
-    for part in (upkeep.nospace_recovery, upkeep.defrag_rounds):
-        if part is not None:
-            part._log = log
-    return events
-
-
-async def fill(client: Client, *, keys: int) -> None:
-    """Write over `keys` keys until the cluster refuses."""
-    for number in range(1000):
-        try:
-            await client.kv.put(b"k%d" % (number % keys), VALUE)
-        except NoSpaceError:
-            return
-    pytest.fail("it was never full")
 
 
 @pytest.fixture(autouse=True)

@@ -7,9 +7,9 @@ from pathlib import Path
 
 from kvorum.proto.rpc_pb2 import LeaseGrantRequest, LeaseGrantResponse
 from kvorum.server.replication.wal_thread import WalJob
-from tests.unit.embed.clusters import cluster_of_three, slow_down
-from tests.unit.server.members import put, put_nowait, rows
-from tests.waiting import async_wait_until
+from tests.support.embed.clusters import cluster_of_three, slow_down
+from tests.support.server.members import put, put_nowait, rows
+from tests.support.waiting import async_wait_until
 
 TTL_S = 3600
 

@@ -17,11 +17,11 @@ from kvorum.proto.rpc_pb2 import RangeRequest, RangeResponse, TxnRequest, TxnRes
 from kvorum.rpc.gateway.encode import to_json
 from kvorum.rpc.grpc import large_responses
 from kvorum.server.scheduling import unsent
+from tests.support.rpc.peer import grpc_frame
+from tests.support.server.members import DEADLINE_S, put_nowait
+from tests.support.waiting import async_wait_until, in_time
 from tests.unit.embed.test_member_range_stream import config_of
-from tests.unit.rpc.peer import grpc_frame
-from tests.unit.server.members import DEADLINE_S, put_nowait
 from tests.unit.server.scheduling.test_long_reads import budget
-from tests.waiting import async_wait_until, in_time
 
 KEYS = 1200
 BUDGET_BYTES = 2_000_000

@@ -14,7 +14,7 @@ from kvorum.embed import Config, Member
 from kvorum.errors import ConfigError
 from kvorum.logs.logger import Event, Logger
 from kvorum.peer.http import PeerConnection, PeerHttpError
-from tests.servers import free_port, start_server
+from tests.support.servers import free_port, start_server
 from tests.unit.embed.test_member import config_of
 
 

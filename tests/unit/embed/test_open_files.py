@@ -13,8 +13,8 @@ from urllib.request import urlopen
 import pytest
 
 from kvorum.proto import rpc_pb2 as rpc
-from tests.robustness.calls import Calls
-from tests.servers import free_port, is_healthy, server_command, start_server
+from tests.support.calls import Calls
+from tests.support.servers import free_port, is_healthy, server_command, start_server
 
 FILES_MAX = 200
 

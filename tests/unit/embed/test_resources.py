@@ -15,7 +15,7 @@ from kvorum.embed.member import Member
 from kvorum.embed.resources import find_start_error
 from kvorum.errors import ConfigError
 from kvorum.logs.logger import NO_LOG
-from tests.certificates import Certificates
+from tests.support.certificates import Certificates
 
 URLS = ("https://127.0.0.1:0",)
 FILE_OPTIONS = [field.name for field in fields(Config) if field.name.endswith("_file")]

@@ -12,10 +12,10 @@ from kvorum.config.config import Config
 from kvorum.embed import tls
 from kvorum.logs.logger import Logger
 from kvorum.tls.pem import read_certs
-from tests.certificates import Certificates, Pair
-from tests.servers import start_server
-from tests.unit.server.fakes import Events
-from tests.waiting import async_wait_until
+from tests.support.certificates import Certificates, Pair
+from tests.support.server.fakes import Events
+from tests.support.servers import start_server
+from tests.support.waiting import async_wait_until
 
 WARNING = "a certificate expires soon"
 URLS = ("https://127.0.0.1:2379",)

@@ -27,7 +27,7 @@ from kvorum.embed import Config, Member
 from kvorum.embed.tracing import OtelTracer
 from kvorum.errors import Code, ConfigError
 from kvorum.proto.rpc_pb2 import PutRequest, PutResponse
-from tests.servers import free_port
+from tests.support.servers import free_port
 from tests.unit.embed.test_member import config_of
 from tests.unit.embed.test_member_long_work import post
 

@@ -5,8 +5,8 @@ from collections.abc import AsyncIterator, Iterator
 import pytest
 
 from kvorum import AsyncEtcd, Etcd
-from tests.cluster import start_member
-from tests.servers import start_server
+from tests.support.cluster import start_member
+from tests.support.servers import start_server
 
 
 @pytest.fixture(scope="package")

@@ -12,10 +12,10 @@ import pytest
 from kvorum import AsyncEtcd, ClientClosedError, ClientOptions, Etcd, UnavailableError
 from kvorum.client import Client, PrefixCache
 from kvorum.shutdown import run_to_completion
-from tests.cancelling import is_cancelled_at
-from tests.servers import free_port
-from tests.unit.rounds import slow
-from tests.waiting import async_wait_until, in_time
+from tests.support.cancelling import is_cancelled_at
+from tests.support.rounds import slow
+from tests.support.servers import free_port
+from tests.support.waiting import async_wait_until, in_time
 
 OPTIONS = ClientOptions(timeout_s=30, read_attempt_s=30, auto_sync_interval_s=600)
 

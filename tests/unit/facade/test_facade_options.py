@@ -9,7 +9,7 @@ import weakref
 import pytest
 
 from kvorum import AsyncEtcd, ClientOptions, ConfigError, Etcd
-from tests.waiting import async_wait_until, wait_until
+from tests.support.waiting import async_wait_until, wait_until
 
 SYNCING = ClientOptions(auto_sync_interval_s=0.01, timeout_s=30)
 

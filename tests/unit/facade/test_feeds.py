@@ -11,9 +11,9 @@ from kvorum import AsyncEtcd, CompactedError, Etcd, Event
 from kvorum.client import pages
 from kvorum.errors import NoLeaderError
 from kvorum.facade.loop import run
-from tests.interop.test_client_auth import member_with_users
-from tests.seeds import seeds
-from tests.waiting import async_wait_until, wait_until
+from tests.support.seeds import seeds
+from tests.support.users import member_with_users
+from tests.support.waiting import async_wait_until, wait_until
 
 
 def compact(etcd: Etcd) -> None:

@@ -13,8 +13,8 @@ from kvorum import AsyncEtcd, Etcd, PermissionDeniedError, UnavailableError
 from kvorum.facade import recovery
 from kvorum.proto.auth_pb2 import Permission
 from kvorum.testing import EtcdCluster
-from tests.servers import free_port, start_server
-from tests.waiting import wait_until
+from tests.support.servers import free_port, start_server
+from tests.support.waiting import wait_until
 
 
 def test_later_registration_takes_the_key_and_the_earlier_one_waits(any_etcd: Etcd) -> None:

@@ -26,15 +26,15 @@ from kvorum.client.calls import blocking, connection, direct
 from kvorum.client.calls.call_state import framed
 from kvorum.client.calls.methods import Method
 from kvorum.proto.rpc_pb2 import PutRequest
-from tests.chains import member
-from tests.seeds import SEED
+from tests.support.chains import member
+from tests.support.client.fakes import serving
+from tests.support.client.guarded_member import GuardedMember
+from tests.support.seeds import SEED
+from tests.support.waiting import async_wait_until, in_time
 from tests.unit.client.calls.h2_server import ECHO, EchoServer, Peer
 from tests.unit.client.calls.test_dial import secured
-from tests.unit.client.calls.test_token import GuardedMember
 from tests.unit.client.calls.test_transport import go_away
-from tests.unit.client.fakes import serving
 from tests.unit.tls.test_verifier import issued
-from tests.waiting import async_wait_until, in_time
 
 READ = Method(ECHO.path, PutRequest, PutRequest, is_read=True)
 

@@ -8,7 +8,7 @@ import pytest
 
 from kvorum.facade.values import COLUMNS_MIN, Codec, Event
 from kvorum.proto.rpc_pb2 import WatchResponse
-from tests.seeds import seeds
+from tests.support.seeds import seeds
 
 
 @pytest.mark.parametrize("encoding", [None, "utf-8", "latin-1"])

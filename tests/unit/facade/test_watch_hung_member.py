@@ -6,8 +6,8 @@ import pytest
 
 from kvorum import AsyncEtcd, ClientOptions, DeadlineExceededError, Etcd
 from kvorum.client.watch_stream import WatchStream
+from tests.support.waiting import async_wait_until
 from tests.unit.client.calls.test_balancer import Link
-from tests.waiting import async_wait_until
 
 HOUR_S = 3600
 

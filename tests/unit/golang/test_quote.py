@@ -5,7 +5,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from kvorum.golang.quote import UnquoteError, quote, quote_first_byte, to_bytes, to_text, unquote
-from tests.cases import for_each
+from tests.support.cases import for_each
 
 
 @for_each(

@@ -7,8 +7,8 @@ from random import Random
 import pytest
 
 from kvorum.golang.sort import _Sorter, go_sorted
-from tests.programs import run_program
-from tests.seeds import SEED, seeds
+from tests.support.programs import run_program
+from tests.support.seeds import SEED, seeds
 
 PROGRAM = """
 package main

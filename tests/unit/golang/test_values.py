@@ -14,7 +14,7 @@ from kvorum.golang.values import (
     parse_int,
     parse_uint,
 )
-from tests.cases import for_each
+from tests.support.cases import for_each
 
 
 @for_each(

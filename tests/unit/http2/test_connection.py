@@ -7,7 +7,7 @@ import pytest
 from kvorum.http2.errors import ErrorCode
 from kvorum.http2.frames import PREFACE, Limits
 from kvorum.http2.pings import SETTINGS_FRAMES_MAX
-from tests.unit.rpc.peer import (
+from tests.support.rpc.peer import (
     CONTINUATION,
     DATA,
     EAGER,

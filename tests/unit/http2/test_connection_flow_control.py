@@ -10,8 +10,7 @@ from kvorum.http2.errors import ErrorCode
 from kvorum.http2.frames import Limits
 from kvorum.http2.streams import Pending
 from kvorum.proto.rpc_pb2 import RangeRequest
-from tests.seeds import seeds
-from tests.unit.rpc.peer import (
+from tests.support.rpc.peer import (
     DATA,
     ECHO,
     HEADERS,
@@ -29,6 +28,7 @@ from tests.unit.rpc.peer import (
     setting,
     u32,
 )
+from tests.support.seeds import seeds
 
 
 def sized(client: RawClient, stream: int, size: int) -> bytes:

@@ -10,7 +10,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from kvorum.http2.frames import PREFACE, Limits
-from tests.unit.rpc.peer import (
+from tests.support.rpc.peer import (
     BUG,
     DATA,
     ECHO,

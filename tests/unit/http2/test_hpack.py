@@ -10,7 +10,7 @@ from hypothesis import strategies as st
 from kvorum.http2 import hpack as ours
 from kvorum.http2.errors import ErrorCode, Http2Error
 from kvorum.http2.hpack import HeaderDecoder, indexed_literal, literal
-from tests.cases import for_each
+from tests.support.cases import for_each
 
 NAMES = st.one_of(
     st.sampled_from([b":path", b":method", b"content-type", b"te", b"grpc-timeout", b"x"]),

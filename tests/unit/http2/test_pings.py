@@ -13,7 +13,7 @@ from kvorum.http2.pings import (
     PingPolicy,
 )
 from kvorum.proto.rpc_pb2 import RangeRequest
-from tests.unit.rpc.peer import (
+from tests.support.rpc.peer import (
     DATA,
     ECHO,
     PING,

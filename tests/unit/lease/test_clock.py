@@ -5,7 +5,7 @@ import time
 from kvorum.lease.clock import STEP_S_MAX, LeaseClock
 from kvorum.proto.rpc_pb2 import LeaseGrantRequest
 from kvorum.server.apply import state
-from tests.unit.server.members import running
+from tests.support.server.members import running
 
 
 def test_lease_clock_counts_ordinary_steps_and_caps_a_stall():

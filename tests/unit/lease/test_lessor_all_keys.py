@@ -10,7 +10,7 @@ from kvorum.auth.permissions import KeyRanges
 from kvorum.lease import Lessor
 from kvorum.lease.lease import MANY_KEYS
 from kvorum.proto.auth_pb2 import Permission
-from tests.seeds import seeds
+from tests.support.seeds import seeds
 
 
 @pytest.fixture

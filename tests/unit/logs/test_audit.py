@@ -14,7 +14,7 @@ from kvorum.logs import line_queue
 from kvorum.logs.audit import AuditFile
 from kvorum.logs.logger import NO_LOG, Event, Logger
 from kvorum.logs.rotation import RotatedFile, Rotation
-from tests.waiting import TIMEOUT_S, wait_until
+from tests.support.waiting import TIMEOUT_S, wait_until
 
 
 def opened(path: Path, **rotation: int) -> AuditFile:

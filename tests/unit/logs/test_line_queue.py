@@ -22,10 +22,10 @@ from kvorum.config.config import Config
 from kvorum.logs import line_queue, outputs
 from kvorum.logs.journal import Journal
 from kvorum.logs.outputs import open_log
-from tests.programs import start_program
-from tests.robustness.calls import Calls
-from tests.servers import free_port, is_healthy, server_command, start_server
-from tests.waiting import TIMEOUT_S, wait_until
+from tests.support.calls import Calls
+from tests.support.programs import start_program
+from tests.support.servers import free_port, is_healthy, server_command, start_server
+from tests.support.waiting import TIMEOUT_S, wait_until
 
 
 @pytest.fixture

@@ -11,8 +11,8 @@ from kvorum.errors import ConfigError
 from kvorum.logs.line_queue import count_dropped_lines
 from kvorum.logs.logger import NO_LOG, Event, Level, Logger
 from kvorum.logs.outputs import encode_console, encode_json, open_log, stdlib_logger
+from tests.support.waiting import wait_until
 from tests.unit.logs.test_outputs_destinations import Settings
-from tests.waiting import wait_until
 
 
 def event(**fields: object) -> Event:

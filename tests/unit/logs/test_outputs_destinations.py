@@ -19,7 +19,7 @@ from kvorum.logs.journal import Journal
 from kvorum.logs.logger import Level
 from kvorum.logs.outputs import check_log_settings, open_log
 from kvorum.logs.rotation import LOG_ROTATION
-from tests.servers import start_server
+from tests.support.servers import start_server
 
 
 @dataclass

@@ -15,7 +15,7 @@ import pytest
 from kvorum.errors import ConfigError
 from kvorum.logs.line_queue import LineQueue
 from kvorum.logs.rotation import LOG_ROTATION, MIB, RotatedFile, Rotation, parse_rotation
-from tests.cases import for_each
+from tests.support.cases import for_each
 
 LINE = "x" * 99 + "\n"
 

@@ -4,7 +4,7 @@ from collections.abc import Iterator
 
 import pytest
 
-from tests.unit.mvcc.stores import Client, open_client
+from tests.support.mvcc.stores import Client, open_client
 
 
 @pytest.fixture

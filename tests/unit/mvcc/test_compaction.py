@@ -16,12 +16,12 @@ from kvorum.storage.buckets import (
     META,
     SCHEDULED_COMPACT_REV,
 )
-from tests.rows import revision_key, tombstone_key
-from tests.seeds import seeds
-from tests.unit.mvcc.stores import Client, open_client
+from tests.support.mvcc.stores import Client, open_client
+from tests.support.rows import revision_key, tombstone_key
+from tests.support.seeds import seeds
+from tests.support.server.members import Clock
 from tests.unit.mvcc.test_index import check_invariants
 from tests.unit.mvcc.watch.hubs import member
-from tests.unit.server.members import Clock
 
 
 def stored(client: Client) -> tuple[bytes | None, bytes | None]:

@@ -8,7 +8,7 @@ from kvorum.mvcc.compaction_hash import HASHES_KEPT
 from kvorum.mvcc.hashing import HashKV
 from kvorum.mvcc.version_compat import V3_3
 from kvorum.storage.buckets import KEY
-from tests.unit.mvcc.stores import Client, finished, open_client
+from tests.support.mvcc.stores import Client, finished, open_client
 from tests.unit.mvcc.test_hashing import crc
 
 

@@ -17,8 +17,8 @@ from kvorum.storage.buckets import (
     STORAGE_VERSION,
     TERM,
 )
-from tests.rows import hash_all
-from tests.unit.mvcc.stores import Client, finished, open_client, put_op
+from tests.support.mvcc.stores import Client, finished, open_client, put_op
+from tests.support.rows import hash_all
 
 EMPTY = 1084519789  # of an empty stock store: CRC-32C of "key"
 

@@ -4,7 +4,7 @@ import pytest
 
 from kvorum.errors import CompactedError
 from kvorum.mvcc.revision import row_key
-from tests.unit.mvcc.stores import Client, put_op
+from tests.support.mvcc.stores import Client, put_op
 
 
 def told(client: Client, start: int, end: int, chunk_rows: int = 1000) -> list[tuple]:

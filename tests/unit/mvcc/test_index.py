@@ -7,8 +7,8 @@ import pytest
 from kvorum.mvcc.index import KeyIndex
 from kvorum.mvcc.record import ELSEWHERE, OLDER_AT, is_alive
 from kvorum.mvcc.revision import TOMBSTONE_MARK, row_key
-from tests.seeds import SEED
-from tests.unit.rounds import slow
+from tests.support.rounds import slow
+from tests.support.seeds import SEED
 
 
 class Filled:

@@ -21,7 +21,7 @@ from kvorum.mvcc.keyvalue import (
 from kvorum.proto.etcdserver_pb2 import Request
 from kvorum.proto.kv_pb2 import KeyValue
 from kvorum.proto.wire import varint
-from tests.seeds import seeds
+from tests.support.seeds import seeds
 
 REVISIONS = st.integers(1, (1 << 63) - 1)
 KEYS = st.one_of(st.binary(max_size=20), st.integers(120, 300).map(lambda n: b"k" * n))

@@ -16,9 +16,9 @@ from kvorum.mvcc.long_reads import Steps, long_range, long_txn, txn_inline
 from kvorum.mvcc.requests import range_inline
 from kvorum.mvcc.txn import apply_txn
 from kvorum.proto.rpc_pb2 import Compare, RangeRequest, TxnRequest
-from tests.rows import apply_range
-from tests.unit.mvcc.stores import Client, open_client, put_op, range_op
-from tests.unit.rounds import extended, slow
+from tests.support.mvcc.stores import Client, open_client, put_op, range_op
+from tests.support.rounds import extended, slow
+from tests.support.rows import apply_range
 
 ALL = {"key": b"\0", "range_end": b"\0"}
 

@@ -8,7 +8,7 @@ from kvorum.mvcc.index import KeyIndex
 from kvorum.mvcc.packed import PackedRecords
 from kvorum.mvcc.record import COPIED_BYTES_MAX, OLDER_AT
 from kvorum.mvcc.revision import PUT_ROW_BYTES, row_key
-from tests.seeds import SEED
+from tests.support.seeds import SEED
 
 LONGEST = OLDER_AT + COPIED_BYTES_MAX
 

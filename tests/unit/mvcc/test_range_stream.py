@@ -13,8 +13,8 @@ from kvorum.errors import CompactedError, EmptyKeyError, FutureRevisionError, St
 from kvorum.mvcc.range_stream import KEYS_MAX, RangeChunks, check_range_stream
 from kvorum.mvcc.requests import KEYS_AT_ONCE_MAX
 from kvorum.proto.rpc_pb2 import RangeRequest, RangeResponse
-from tests.rows import apply_range
-from tests.unit.mvcc.stores import Client, open_client
+from tests.support.mvcc.stores import Client, open_client
+from tests.support.rows import apply_range
 
 ALL = {"key": b"\0", "range_end": b"\0"}
 KIB = 1024

@@ -17,11 +17,11 @@ from kvorum.mvcc.txn_limits import DryRun
 from kvorum.mvcc.work import INLINE_WORK_MAX
 from kvorum.proto.rpc_pb2 import Compare, RangeRequest, RequestOp, TxnRequest
 from kvorum.storage import Backend
-from tests.rows import apply_range
-from tests.seeds import seeds
-from tests.unit.mvcc.stores import Client, delete_op, finished, open_client, put_op, range_op
+from tests.support.mvcc.stores import Client, delete_op, finished, open_client, put_op, range_op
+from tests.support.rounds import rounds
+from tests.support.rows import apply_range
+from tests.support.seeds import seeds
 from tests.unit.mvcc.test_long_reads import answer
-from tests.unit.rounds import rounds
 
 WAITERS: dict[str, Any] = {"key": b"lock/", "range_end": b"lock0", "limit": 1}
 OWNER = WAITERS | {"sort_target": RangeRequest.CREATE, "sort_order": RangeRequest.ASCEND}

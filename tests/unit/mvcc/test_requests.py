@@ -13,7 +13,7 @@ from kvorum.proto.rpc_pb2 import (
     RangeRequest,
     RangeResponse,
 )
-from tests.unit.mvcc.stores import Client, put_op
+from tests.support.mvcc.stores import Client, put_op
 
 ALL = (b"\0", b"\0")
 

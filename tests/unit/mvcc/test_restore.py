@@ -15,9 +15,9 @@ from kvorum.storage.buckets import (
     SCHEDULED_COMPACT_REV,
 )
 from kvorum.storage.lmdb_file import LmdbFile
-from tests.rows import revision_key, tombstone_key
-from tests.seeds import SEED
-from tests.unit.mvcc.stores import Client
+from tests.support.mvcc.stores import Client
+from tests.support.rows import revision_key, tombstone_key
+from tests.support.seeds import SEED
 
 ALL = (b"\0", b"\0")
 

@@ -7,7 +7,7 @@ import pytest
 from kvorum.config.config import Config
 from kvorum.errors import ConfigError
 from kvorum.mvcc.retention import parse_retention
-from tests.cases import for_each
+from tests.support.cases import for_each
 
 MINUTE_NS = 60 * 10**9
 HOUR_NS = 60 * MINUTE_NS

@@ -14,8 +14,8 @@ from kvorum.mvcc.revision import (
     row_key,
     tombstone_rows,
 )
-from tests.cases import for_each
-from tests.rows import revision_key, tombstone_key
+from tests.support.cases import for_each
+from tests.support.rows import revision_key, tombstone_key
 
 MAINS = st.integers(0, (1 << 63) - 2)
 SUBS = st.integers(0, (1 << 63) - 1)

@@ -4,8 +4,8 @@ from random import Random
 import pytest
 
 from kvorum.mvcc.row_queue import RowQueue
-from tests.rows import revision_key, tombstone_key
-from tests.seeds import SEED
+from tests.support.rows import revision_key, tombstone_key
+from tests.support.seeds import SEED
 
 
 @pytest.mark.parametrize("seed", range(SEED, SEED + 5))

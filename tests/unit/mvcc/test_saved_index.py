@@ -22,13 +22,13 @@ from kvorum.mvcc.store import Store
 from kvorum.mvcc.version_compat import V3_3, V3_6, Rules
 from kvorum.storage import Backend
 from kvorum.storage.buckets import KEY, MARKS, META, SCHEDULED_COMPACT_REV
-from tests.rows import revision_key
-from tests.seeds import SEED, seeds
-from tests.unit.mvcc.leases import LeaseBook
+from tests.support.mvcc.leases import LeaseBook
+from tests.support.mvcc.stores import Client, open_client
+from tests.support.rounds import rounds
+from tests.support.rows import revision_key
+from tests.support.seeds import SEED, seeds
 from tests.unit.mvcc.model import Model
-from tests.unit.mvcc.stores import Client, open_client
 from tests.unit.mvcc.test_store_model import COMPACTIONS, LEASES, STEPS, WRITES, compare_all, do
-from tests.unit.rounds import rounds
 
 SAVES = st.tuples(st.just("save"), st.integers(1, 4))
 REOPENS = st.tuples(st.just("reopen"))

@@ -6,8 +6,8 @@ from kvorum.errors import CompactedError, CorruptionError
 from kvorum.mvcc.store import Store
 from kvorum.proto.kv_pb2 import KeyValue
 from kvorum.storage.buckets import KEY
-from tests.rows import revision_key
-from tests.unit.mvcc.stores import Client, put_op
+from tests.support.mvcc.stores import Client, put_op
+from tests.support.rows import revision_key
 
 
 def test_txn_changes_share_revision_with_increasing_subs(client: Client) -> None:

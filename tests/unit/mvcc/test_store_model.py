@@ -15,8 +15,8 @@ from kvorum.errors import CompactedError, FutureRevisionError
 from kvorum.mvcc.version_compat import V3_3, V3_6, Rules
 from kvorum.proto.kv_pb2 import KeyValue
 from kvorum.proto.rpc_pb2 import RangeRequest
+from tests.support.mvcc.stores import Client, open_client
 from tests.unit.mvcc.model import Model
-from tests.unit.mvcc.stores import Client, open_client
 
 LEASES = (7, 8)
 KEYS = st.sampled_from([b"a", b"a\0", b"b", b"c", b"d", b"\0", b"\xff"])

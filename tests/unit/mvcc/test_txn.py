@@ -24,8 +24,8 @@ from kvorum.mvcc.index import KeyIndex
 from kvorum.mvcc.txn import apply_txn, is_serializable
 from kvorum.proto import strict
 from kvorum.proto.rpc_pb2 import Compare, RequestOp, ResponseHeader, TxnRequest, TxnResponse
-from tests.odd_requests import nested_txn
-from tests.unit.mvcc.stores import Client, delete_op, open_client, put_op, range_op, txn_op
+from tests.support.mvcc.stores import Client, delete_op, open_client, put_op, range_op, txn_op
+from tests.support.odd_requests import nested_txn
 
 EQUAL, GREATER, LESS, NOT_EQUAL = range(4)
 VERSION, CREATE, MOD, VALUE, LEASE = range(5)

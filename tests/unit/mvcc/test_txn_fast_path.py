@@ -11,7 +11,7 @@ from kvorum.mvcc.txn import apply_txn
 from kvorum.mvcc.txn_fast_path import compare_and_put
 from kvorum.proto.fast_path import parse_fast_txn
 from kvorum.proto.rpc_pb2 import TxnRequest
-from tests.unit.mvcc.stores import delete_op, open_client
+from tests.support.mvcc.stores import delete_op, open_client
 from tests.unit.proto.test_fast_path import kube_txn
 
 KEYS = st.sampled_from([b"a", b"b", b"c" * 110])

@@ -13,8 +13,8 @@ from kvorum.mvcc.txn import apply_txn
 from kvorum.mvcc.txn_limits import DryRun
 from kvorum.mvcc.work import INLINE_WORK_MAX, OPERATION_WORK, VALUE_WORK
 from kvorum.proto.rpc_pb2 import Compare, RangeRequest, TxnRequest
-from tests.seeds import seeds
-from tests.unit.mvcc.stores import Client, finished, open_client, put_op, range_op, txn_op
+from tests.support.mvcc.stores import Client, finished, open_client, put_op, range_op, txn_op
+from tests.support.seeds import seeds
 
 VERSIONS = Compare(key=b"k", range_end=b"l", target=Compare.VERSION)
 VALUES = Compare(key=b"k", range_end=b"l", target=Compare.VALUE)

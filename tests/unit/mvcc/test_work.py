@@ -16,10 +16,10 @@ from kvorum.mvcc.requests import range_inline
 from kvorum.mvcc.txn import apply_txn
 from kvorum.proto.rpc_pb2 import Compare, RangeRequest, RequestOp, TxnRequest
 from kvorum.storage import Backend
-from tests.rows import apply_range
-from tests.seeds import seeds
-from tests.unit.mvcc.stores import Client, open_client, put_op, range_op
-from tests.unit.rounds import rounds
+from tests.support.mvcc.stores import Client, open_client, put_op, range_op
+from tests.support.rounds import rounds
+from tests.support.rows import apply_range
+from tests.support.seeds import seeds
 
 pytestmark = [pytest.mark.pure, pytest.mark.slow]
 

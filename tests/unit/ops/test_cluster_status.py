@@ -18,12 +18,12 @@ from kvorum.ops.cluster_status import (
     member_client,
 )
 from kvorum.proto.rpc_pb2 import NOSPACE, AlarmRequest, Member, MemberListResponse, StatusResponse
-from tests.cluster import Cluster, start_cluster
-from tests.robustness.calls import Calls
-from tests.runbook.ops_cli import FAILED, REFUSED, answer_of, kvorum
-from tests.seeds import SEED
-from tests.servers import free_port, start_server
-from tests.stock import require_stock_35
+from tests.support.calls import Calls
+from tests.support.cluster import Cluster, start_cluster
+from tests.support.ops_cli import FAILED, REFUSED, answer_of, kvorum
+from tests.support.seeds import SEED
+from tests.support.servers import free_port, start_server
+from tests.support.stock import require_stock_35
 
 
 def test_restored_member_that_was_never_started_is_not_said_to_be_another() -> None:

@@ -9,8 +9,8 @@ from kvorum.errors import CompactedError
 from kvorum.ops import defrag
 from kvorum.ops.cluster_status import fetch_cluster_status
 from kvorum.ops.polling import WaitTimeoutError
-from tests.unit.embed.clusters import cluster_of_three
-from tests.waiting import async_wait_until
+from tests.support.embed.clusters import cluster_of_three
+from tests.support.waiting import async_wait_until
 
 pytestmark = pytest.mark.slow
 

@@ -7,7 +7,7 @@ from random import Random
 
 from kvorum.ops.doctor.activity import INTERVAL_S_MAX, REQUESTS, WINDOW_S, Activity
 from kvorum.ops.http_probes import HttpProbe
-from tests.seeds import seeds
+from tests.support.seeds import seeds
 
 
 def test_no_line_spans_a_pause_and_no_rate_omits_a_reachable_member() -> None:

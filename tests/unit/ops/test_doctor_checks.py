@@ -17,7 +17,7 @@ from kvorum.ops.http_probes import HttpProbe, parse_metrics, quantile_s
 from kvorum.ops.verify.comparison import Comparison
 from kvorum.ops.verify.verdict import SAME, Verdict
 from kvorum.proto.rpc_pb2 import AlarmMember, ResponseHeader, StatusResponse
-from tests.seeds import seeds
+from tests.support.seeds import seeds
 
 GB = 1_000_000_000
 

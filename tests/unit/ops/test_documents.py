@@ -17,7 +17,7 @@ from kvorum.ops.upgrade.replace_binary import TargetBinary, prepare
 from kvorum.ops.upgrade.settings import settings_of
 from kvorum.proto.kv_pb2 import KeyValue
 from kvorum.proto.versions import Version
-from tests.kubectl import Kubectl
+from tests.support.kubectl import Kubectl
 
 ODD_STRINGS = ["n", "1e3", "0o17", "12:30", "2027-01-04", "=", "<<", "ü😀"]
 POD = {

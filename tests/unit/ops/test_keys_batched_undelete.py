@@ -11,8 +11,8 @@ from kvorum.client import Client, op_put, prefix_range
 from kvorum.errors import CompactedError
 from kvorum.ops.keys.batched_undelete import undelete_in_batches
 from kvorum.ops.keys.batches import Skip
-from tests.cluster import start_member
-from tests.runbook.ops_cli import kvorum
+from tests.support.cluster import start_member
+from tests.support.ops_cli import kvorum
 
 pytestmark = pytest.mark.integration
 

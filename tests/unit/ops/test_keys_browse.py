@@ -25,7 +25,7 @@ from kvorum.ops.keys.reader import read
 from kvorum.proto.kv_pb2 import KeyValue
 from kvorum.proto.ranges import EVERYTHING_AFTER, prefix_range
 from kvorum.proto.rpc_pb2 import RangeResponse
-from tests.seeds import SEED, seeds
+from tests.support.seeds import SEED, seeds
 
 ALPHABET = b"\x00/0a\xff"
 

@@ -6,8 +6,8 @@ from kvorum.client import Client, ClientOptions, op_put, prefix_range
 from kvorum.ops.keys.batches import Skip
 from kvorum.ops.keys.copy_back import copy_back
 from kvorum.proto.auth_pb2 import Permission
-from tests.cluster import start_member
-from tests.runbook.ops_cli import FAILED, kvorum
+from tests.support.cluster import start_member
+from tests.support.ops_cli import FAILED, kvorum
 
 pytestmark = pytest.mark.integration
 KEYS = prefix_range(b"/")

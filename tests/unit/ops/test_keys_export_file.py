@@ -7,7 +7,7 @@ import pytest
 
 from kvorum.errors import ConfigError
 from kvorum.ops.keys.export_file import format_entry, parse_export
-from tests.cases import for_each
+from tests.support.cases import for_each
 
 PAIRS = {"/größe".encode(): "eins\r\nzwei \U0001f600".encode(), b"/\xff": b"\x80", b"/empty": b""}
 TEXT = "[\n" + ",\n".join(format_entry(*pair) for pair in PAIRS.items()) + "\n]\n"

@@ -16,8 +16,8 @@ from kvorum.ops.keys.browse import Browser
 from kvorum.ops.keys.measurement import Measurement
 from kvorum.ops.keys.sizes import Usage
 from kvorum.proto.ranges import prefix_range
-from tests.seeds import SEED
-from tests.unit.embed.clusters import member_of, new_url
+from tests.support.embed.clusters import member_of, new_url
+from tests.support.seeds import SEED
 
 
 @pytest.fixture

@@ -16,8 +16,8 @@ from kvorum.ops.keys import reader
 from kvorum.ops.keys.kubernetes_restore import adjust_for_kubernetes
 from kvorum.ops.keys.rollback import OPS_MAX, apply_plan, plan_rollback, plan_undelete
 from kvorum.proto.wire import delimited
-from tests.seeds import seeds
-from tests.servers import start_server
+from tests.support.seeds import seeds
+from tests.support.servers import start_server
 
 NAMESPACE = b"/registry/namespaces/shop"
 SECRETS = b"/registry/secrets/shop/"

@@ -18,7 +18,7 @@ from kvorum.ops.keys.sizes import Usage
 from kvorum.ops.keys.usage_tree import UsageTree
 from kvorum.proto.kv_pb2 import KeyValue
 from kvorum.proto.ranges import prefix_range
-from tests.seeds import seeds
+from tests.support.seeds import seeds
 
 
 def random_key(random: Random) -> bytes:

@@ -20,10 +20,10 @@ from kvorum.ops.keys.rollback import (
     plan_rollback,
     plan_undelete_revision,
 )
-from tests.cluster import start_member
-from tests.runbook.ops_cli import answer_of
-from tests.seeds import seeds
-from tests.servers import Server, start_server
+from tests.support.cluster import start_member
+from tests.support.ops_cli import answer_of
+from tests.support.seeds import seeds
+from tests.support.servers import Server, start_server
 
 
 @pytest.fixture(scope="module")

@@ -8,7 +8,7 @@ from kvorum.ops.keys.kubernetes import decode, flatten, to_serializable
 from kvorum.ops.keys.kubernetes_schema import MAGIC
 from kvorum.proto.kv_pb2 import KeyValue
 from kvorum.proto.wire import delimited
-from tests.seeds import SEED, seeds
+from tests.support.seeds import SEED, seeds
 
 TEXT = "sesame"
 ANNOTATIONS = ("openshift.io/token-secret.value", "kapp.k14s.io/original", "note", "kind")

@@ -8,7 +8,7 @@ from kvorum.ops.errors import RefusedError
 from kvorum.ops.members.access import CLIENT, PEER, Access, probe_access
 from kvorum.ops.members.inherit import inherit_tls
 from kvorum.ops.members.plan import NewMember
-from tests.servers import free_port
+from tests.support.servers import free_port
 
 GUARDED = ["--advertise-client-urls=https://10.0.0.4:2379", "--trusted-ca-file=/ca.crt"]
 

@@ -25,8 +25,8 @@ from kvorum.ops.members.plan import (
     plan_scale,
 )
 from kvorum.proto.rpc_pb2 import StatusResponse
-from tests.cases import for_each
-from tests.seeds import seeds
+from tests.support.cases import for_each
+from tests.support.seeds import seeds
 
 LEADER = 1
 

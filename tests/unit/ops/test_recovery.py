@@ -36,12 +36,12 @@ from kvorum.storage import Backend
 from kvorum.storage.buckets import ALARM, KEY
 from kvorum.wal import Wal, valid_snapshot_entries
 from kvorum.wal.segments import list_segments
-from tests.cluster import start_member
-from tests.robustness.calls import Calls
-from tests.runbook.backups import keys_in
-from tests.runbook.ops_cli import answer_of
-from tests.unit.embed.clusters import NAMES, member_of, new_url
-from tests.waiting import async_wait_until
+from tests.support.backups import keys_in
+from tests.support.calls import Calls
+from tests.support.cluster import start_member
+from tests.support.embed.clusters import NAMES, member_of, new_url
+from tests.support.ops_cli import answer_of
+from tests.support.waiting import async_wait_until
 
 CHECKS = Checks(print)
 

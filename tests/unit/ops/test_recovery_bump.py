@@ -1,7 +1,7 @@
 from __future__ import annotations
 
 from kvorum.ops.recovery import bump
-from tests.cases import for_each
+from tests.support.cases import for_each
 
 NOW_MS = 2 * 10**12
 BY_CLOCK, MICROSECONDS = 42_216_320_000_000, 2 * 10**15

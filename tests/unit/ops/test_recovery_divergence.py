@@ -14,8 +14,8 @@ from kvorum.ops.recovery.sources import DataDirSource
 from kvorum.proto.raft_internal_pb2 import InternalRaftRequest
 from kvorum.proto.raftpb import Entry, EntryType, HardState
 from kvorum.wal import Wal, WalSnapshot, valid_snapshot_entries
-from tests.interop.params import extended
-from tests.runbook.ops_cli import kvorum
+from tests.support.ops_cli import kvorum
+from tests.support.params import extended
 from tests.unit.ops.test_recovery import append_to_wal, put, read, stopped_member
 
 pytestmark = pytest.mark.slow

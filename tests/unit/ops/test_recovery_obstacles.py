@@ -23,7 +23,7 @@ from kvorum.proto.raft_internal_pb2 import InternalRaftRequest
 from kvorum.proto.raftpb import Entry, EntryType, HardState
 from kvorum.proto.rpc_pb2 import CORRUPT, AlarmRequest
 from kvorum.wal import Wal, valid_snapshot_entries
-from tests.runbook.ops_cli import answer_of, kvorum
+from tests.support.ops_cli import answer_of, kvorum
 from tests.unit.ops.test_recovery import CHECKS, put, read, recover, stopped_member
 from tests.unit.ops.test_recovery_divergence import rescue
 

@@ -10,7 +10,7 @@ from kvorum.ops.backup.catalog.layout import Backup, Catalog, Segment, Unusable,
 from kvorum.ops.backup.catalog.origin import REPLACES
 from kvorum.ops.errors import OperationError
 from kvorum.ops.recovery.point_in_time import RestoreTarget, choose_backups
-from tests.cases import for_each
+from tests.support.cases import for_each
 
 
 def backup(

@@ -14,7 +14,7 @@ from kvorum.datadir.restore import check_options
 from kvorum.ops.errors import OperationError
 from kvorum.ops.recovery.restore import create_data_dir, derived_token
 from kvorum.proto.versions import Version
-from tests.unit.datadir.files import make_database, make_snapshot, names_below, options
+from tests.support.datadir.files import make_database, make_snapshot, names_below, options
 
 STOCK = Version(3, 5)
 

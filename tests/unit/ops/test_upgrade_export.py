@@ -20,9 +20,9 @@ from kvorum.ops.upgrade.process_lookup import Directories, Process
 from kvorum.proto.versions import NEWEST_STOCK, Version
 from kvorum.storage.bbolt import is_bolt
 from kvorum.storage.lmdb_file import LmdbFile
-from tests.exhaustion import no_file_above
-from tests.network.namespace import why_not
-from tests.unit.server.members import put, rows, running
+from tests.support.exhaustion import no_file_above
+from tests.support.network.namespace import why_not
+from tests.support.server.members import put, rows, running
 
 
 @pytest.mark.parametrize("renames_before", [0, 1])

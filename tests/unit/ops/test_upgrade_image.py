@@ -11,8 +11,8 @@ import pytest
 
 from kvorum.ops.upgrade.image import NewImage, check_image
 from kvorum.proto.versions import Version
-from tests.crictl import Crictl, image
-from tests.seeds import seeds
+from tests.support.crictl import Crictl, image
+from tests.support.seeds import seeds
 
 V36 = Version(3, 6)
 NAME = "registry.example:5000/etcd:3.6.5-0"

@@ -12,7 +12,7 @@ import pytest
 
 from kvorum.ops.errors import OperationError
 from kvorum.ops.upgrade.pod_watch import RUNNING, STARTING, STOPPING, PodWatch, describe_pod
-from tests.crictl import Crictl, container
+from tests.support.crictl import Crictl, container
 
 BEFORE = [container("crashed", "EXITED", "older"), container("serving", "RUNNING", "old")]
 

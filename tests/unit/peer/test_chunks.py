@@ -9,7 +9,7 @@ from hypothesis import strategies as st
 
 from kvorum.errors import DecodeError
 from kvorum.peer.chunks import LINE_BYTES_MAX, ChunkDecoder
-from tests.cases import for_each
+from tests.support.cases import for_each
 
 
 def coded(parts: list[bytes], *, ended: bool) -> bytes:

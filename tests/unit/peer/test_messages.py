@@ -12,7 +12,7 @@ from kvorum.errors import DecodeError
 from kvorum.peer.messages import MessageDecoder, MessageEncoder
 from kvorum.peer.msgapp import ENTRIES_MAX, MsgAppDecoder, MsgAppEncoder
 from kvorum.proto.raftpb import Entry, Message, MessageType
-from tests.seeds import seeds
+from tests.support.seeds import seeds
 
 LOCAL, REMOTE = 0x11, 0x22
 U64_MAX = 2**64 - 1

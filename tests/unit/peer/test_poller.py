@@ -13,10 +13,10 @@ from kvorum.peer.poller import Poller
 from kvorum.peer.pool import PeerRequest
 from kvorum.peer.prober import Prober
 from kvorum.peer.urls import UrlPicker
+from tests.support.server.fakes import recording_log
+from tests.support.waiting import TIMEOUT_S, async_wait_until
 from tests.unit.peer.test_pool import OPTIONS
 from tests.unit.peer.transports import answer_head, fake_peer
-from tests.unit.server.fakes import recording_log
-from tests.waiting import TIMEOUT_S, async_wait_until
 
 BODY = b'{"Now":"2020-01-01T00:00:00Z"}'
 

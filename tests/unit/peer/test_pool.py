@@ -28,11 +28,11 @@ from kvorum.proto.rpc_pb2 import (
     LeaseKeepAliveResponse,
     LeaseTimeToLiveResponse,
 )
-from tests.cycles import collect_cycles, collector_off
-from tests.seeds import seeds
-from tests.servers import free_port
+from tests.support.cycles import collect_cycles, collector_off
+from tests.support.seeds import seeds
+from tests.support.servers import free_port
+from tests.support.waiting import TIMEOUT_S, async_wait_until, in_time
 from tests.unit.peer.transports import answer_head, fake_peer
-from tests.waiting import TIMEOUT_S, async_wait_until, in_time
 
 TTL_S = 60
 OPTIONS = PeerOptions(config=Config(), member_id=1, cluster_id=2)

@@ -12,10 +12,10 @@ from kvorum.peer.http import PeerConnection
 from kvorum.peer.metrics import peer_values
 from kvorum.peer.options import PeerOptions, request_headers
 from kvorum.proto.raftpb import Message, MessageType
+from tests.support.waiting import async_wait_until
 from tests.unit.peer.test_snapshots import snapshot
 from tests.unit.peer.test_transport import connect
 from tests.unit.peer.transports import CLUSTER_ID, WAIT_S, A, B, Endpoint, wait_active
-from tests.waiting import async_wait_until
 
 STRANGER = 0xD
 OURS, THEIRS = CLUSTER_ID, 0xBEEF

@@ -15,7 +15,8 @@ import pytest
 from kvorum.peer import download
 from kvorum.peer.options import PeerLimits
 from kvorum.proto.raftpb import Message, MessageType, Snapshot, SnapshotMetadata
-from tests.seeds import SEED
+from tests.support.seeds import SEED
+from tests.support.waiting import async_wait_until, in_time, wait_until
 from tests.unit.peer.test_transport import DEAD_URL, A, B, message_frames
 from tests.unit.peer.transports import (
     WAIT_S,
@@ -23,7 +24,6 @@ from tests.unit.peer.transports import (
     chunk,
     fake_peer,
 )
-from tests.waiting import async_wait_until, in_time, wait_until
 
 SNAPSHOT_HEAD = (
     b"POST /raft/snapshot HTTP/1.1\r\nHost: x\r\nX-Server-From: a\r\nX-Server-Version: 3.5.1\r\n"

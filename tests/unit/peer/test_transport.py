@@ -15,6 +15,7 @@ from kvorum.peer.options import PeerLimits
 from kvorum.peer.transport import PeerTransport
 from kvorum.proto.raftpb import Entry, Message, MessageType
 from kvorum.proto.versions import Version
+from tests.support.waiting import async_wait_until, in_time
 from tests.unit.idle_clock import IdleClock
 from tests.unit.peer.transports import (
     STREAM_HEAD,
@@ -27,7 +28,6 @@ from tests.unit.peer.transports import (
     fake_peer,
     wait_active,
 )
-from tests.waiting import async_wait_until, in_time
 
 DEAD_URL = "http://127.0.0.1:1"
 

@@ -23,8 +23,8 @@ from kvorum.proto.raftpb import Message, Snapshot, SnapshotMetadata
 from kvorum.proto.versions import Version
 from kvorum.rpc.listener import Listener, bind
 from kvorum.server.interfaces.peers import RemovedSenderError, WrongTargetError
-from tests.unit.server.fakes import recording_log
-from tests.waiting import async_wait_until
+from tests.support.server.fakes import recording_log
+from tests.support.waiting import async_wait_until
 
 A, B = 0xA, 0xB
 CLUSTER_ID = 0xC1

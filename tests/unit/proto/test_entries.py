@@ -17,7 +17,7 @@ from kvorum.proto.raft_internal_pb2 import InternalRaftRequest
 from kvorum.proto.rpc_pb2 import Compare, PutRequest, RequestOp, TxnRequest
 from kvorum.proto.versions import Version
 from kvorum.proto.wire import delimited
-from tests.odd_requests import nested_txn, odd_requests, unknown_groups
+from tests.support.odd_requests import nested_txn, odd_requests, unknown_groups
 
 PUT = PutRequest(key=b"k", value=b"v")
 RAW_PUT = PUT.SerializeToString()

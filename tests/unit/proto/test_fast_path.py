@@ -12,10 +12,10 @@ from kvorum.proto.fast_path import parse_fast_entry, parse_fast_get, parse_fast_
 from kvorum.proto.fast_requests import FastGet, FastPut, FastTxn
 from kvorum.proto.rpc_pb2 import Compare, PutRequest, RangeRequest, RequestOp, TxnRequest
 from kvorum.server.metrics.request_text import compact
-from tests.cases import for_each
-from tests.seeds import seeds
-from tests.unit.mvcc.stores import delete_op, put_op, range_op
-from tests.unit.rounds import slow
+from tests.support.cases import for_each
+from tests.support.mvcc.stores import delete_op, put_op, range_op
+from tests.support.rounds import slow
+from tests.support.seeds import seeds
 
 
 @for_each("key_bytes", [1, 16, 127])

@@ -8,7 +8,7 @@ import pytest
 from google.protobuf import descriptor_pool
 
 from kvorum.proto.rpc_pb2 import PutRequest
-from tests.programs import run_python
+from tests.support.programs import run_python
 
 ROOT = Path(__file__).parents[3]
 

@@ -22,7 +22,7 @@ from kvorum.proto.raftpb import (
     Snapshot,
     SnapshotMetadata,
 )
-from tests.seeds import seeds
+from tests.support.seeds import seeds
 
 u64 = st.integers(0, 2**64 - 1)
 ids = st.lists(u64, max_size=4)

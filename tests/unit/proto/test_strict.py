@@ -12,7 +12,7 @@ from hypothesis import strategies as st
 
 from kvorum.proto import strict
 from kvorum.proto.rpc_pb2 import PutRequest, RangeRequest, TxnRequest, WatchRequest
-from tests.cases import for_each
+from tests.support.cases import for_each
 
 
 @for_each(

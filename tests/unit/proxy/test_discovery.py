@@ -14,8 +14,8 @@ import pytest
 from kvorum.client.calls.srv import SERVER_VARIABLE
 from kvorum.logs.logger import NO_LOG
 from kvorum.proxy.discovery import discover
-from tests.certificates import Certificates, Pair
-from tests.dns import name_server
+from tests.support.certificates import Certificates, Pair
+from tests.support.dns import name_server
 
 
 @contextlib.contextmanager

@@ -12,8 +12,8 @@ from kvorum.logs.logger import Event, Logger
 from kvorum.proxy.tcp_proxy import Gateway, Remote
 from kvorum.rpc.acceptor import Acceptor
 from kvorum.rpc.listener import bind
-from tests.dns import Zone, black_hole
-from tests.waiting import TIMEOUT_S, async_wait_until
+from tests.support.dns import Zone, black_hole
+from tests.support.waiting import TIMEOUT_S, async_wait_until
 
 RETRY_S = 0.05
 

@@ -27,7 +27,7 @@ from kvorum.raft.confchange import (
     refusal,
     simple,
 )
-from tests.cases import for_each
+from tests.support.cases import for_each
 
 ADD, REMOVE = ConfChangeType.ADD_NODE, ConfChangeType.REMOVE_NODE
 UPDATE, LEARN = ConfChangeType.UPDATE_NODE, ConfChangeType.ADD_LEARNER_NODE

@@ -7,7 +7,7 @@ import pytest
 
 from kvorum.errors import ConfigError
 from kvorum.raft import APPEND_THREAD, APPLY_THREAD, Config, MemoryStorage
-from tests.cases import for_each
+from tests.support.cases import for_each
 
 
 def config(**options: Any) -> Config:

@@ -19,7 +19,7 @@ from kvorum.proto.raftpb import (
     MessageType,
 )
 from kvorum.raft import StateRole, TraceKind
-from tests.cases import for_each
+from tests.support.cases import for_each
 from tests.unit.raft.group import (
     ELECTION_TICKS,
     Group,

@@ -27,7 +27,7 @@ from kvorum.raft import (
     SoftState,
     StateRole,
 )
-from tests.cases import for_each
+from tests.support.cases import for_each
 from tests.unit.raft.group import Node, app, candidate, entries_of, single, snapshot_at, storage_of
 
 LOCAL = [

@@ -11,7 +11,7 @@ from kvorum.proto.raftpb import Message, MessageType
 from kvorum.raft import StateRole
 from kvorum.raft.membership import Configuration
 from kvorum.raft.readonly import READS_MAX, ReadQueue
-from tests.seeds import seeds
+from tests.support.seeds import seeds
 from tests.unit.raft.group import Group, Node, storage_of
 
 THREE = Configuration(voters=frozenset({1, 2, 3}))

@@ -1,6 +1,6 @@
 import pytest
 
-from tests.unit.rpc.peer import H2Client
+from tests.support.rpc.peer import H2Client
 
 
 @pytest.fixture

@@ -28,7 +28,7 @@ from kvorum.rpc.grpc.routing import Call, GrpcApp
 from kvorum.rpc.http.access import Access
 from kvorum.rpc.http.messages import HttpRequest, HttpResponse
 from kvorum.rpc.listener import Listener, bind
-from tests.unit.rpc.peer import Log
+from tests.support.rpc.peer import Log
 
 DEADLINE_S = 60.0
 SIZE_MAX = 100_000

@@ -19,9 +19,9 @@ from kvorum.rpc.acceptor import Acceptor
 from kvorum.rpc.http.messages import HttpRequest, HttpResponse
 from kvorum.rpc.listener import Listener, bind
 from kvorum.tls.handshakes import Handshake, Secured
-from tests.exhaustion import no_file_left
-from tests.unit.server.fakes import Events, recording_log
-from tests.waiting import TIMEOUT_S, async_wait_until
+from tests.support.exhaustion import no_file_left
+from tests.support.server.fakes import Events, recording_log
+from tests.support.waiting import TIMEOUT_S, async_wait_until
 
 
 async def answer(request: HttpRequest) -> HttpResponse:

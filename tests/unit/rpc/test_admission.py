@@ -27,10 +27,10 @@ from kvorum.rpc.intake import QueuedInput
 from kvorum.rpc.listener import Listener, bind
 from kvorum.server.scheduling.time_budget import Background, call_in_turn, has_steps_of
 from kvorum.tls.handshakes import HANDSHAKE, Secured
-from tests.seeds import seeds
+from tests.support.seeds import seeds
+from tests.support.server.fakes import recording_log
+from tests.support.waiting import TIMEOUT_S, async_wait_until
 from tests.unit.rpc.test_acceptor import Client, answer
-from tests.unit.server.fakes import recording_log
-from tests.waiting import TIMEOUT_S, async_wait_until
 
 CONNECTIONS_MAX = 250
 only_tls = pytest.mark.parametrize("member", ["tls"], indirect=True)

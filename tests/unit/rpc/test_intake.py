@@ -12,8 +12,7 @@ from kvorum.rpc import intake
 from kvorum.rpc import listener as module
 from kvorum.rpc.grpc import calls, unary
 from kvorum.rpc.intake import INTAKE_S
-from tests.seeds import seeds
-from tests.unit.rpc.peer import (
+from tests.support.rpc.peer import (
     DATA,
     ECHO,
     HEADERS,
@@ -23,8 +22,9 @@ from tests.unit.rpc.peer import (
     grpc_frame,
     http2_frame,
 )
+from tests.support.seeds import seeds
+from tests.support.waiting import TIMEOUT_S, async_wait_until
 from tests.unit.rpc.test_listener import greet, serving
-from tests.waiting import TIMEOUT_S, async_wait_until
 
 pytestmark = pytest.mark.pure
 

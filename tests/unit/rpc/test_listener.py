@@ -19,7 +19,7 @@ from kvorum.proto.rpc_pb2 import RangeRequest
 from kvorum.rpc import listener as module
 from kvorum.rpc.http.messages import HttpRequest, HttpResponse
 from kvorum.rpc.listener import ClientConnection, Listener, bind
-from tests.unit.rpc.peer import (
+from tests.support.rpc.peer import (
     DATA,
     ECHO,
     GOAWAY,
@@ -35,7 +35,7 @@ from tests.unit.rpc.peer import (
     http2_frame,
     setting,
 )
-from tests.waiting import TIMEOUT_S, async_wait_until
+from tests.support.waiting import TIMEOUT_S, async_wait_until
 
 Frame = tuple[int, int, int, bytes]
 

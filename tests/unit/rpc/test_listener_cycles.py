@@ -26,7 +26,7 @@ from kvorum.rpc.listener import bind
 from kvorum.tls.contexts import TlsServer
 from kvorum.tls.handshakes import Secured
 from kvorum.tls.info import TlsInfo
-from tests.bare_clients import (
+from tests.support.bare_clients import (
     GATEWAY_PATHS,
     METHODS,
     Connection,
@@ -37,11 +37,11 @@ from tests.bare_clients import (
     request_of,
     tls_context,
 )
-from tests.certificates import Certificates
-from tests.cycles import collect_cycles, collector_off
-from tests.servers import free_port
-from tests.unit.rounds import extended
-from tests.waiting import TIMEOUT_S, wait_until
+from tests.support.certificates import Certificates
+from tests.support.cycles import collect_cycles, collector_off
+from tests.support.rounds import extended
+from tests.support.servers import free_port
+from tests.support.waiting import TIMEOUT_S, wait_until
 
 pytestmark = [pytest.mark.slow, pytest.mark.usefixtures("forked_workers")]
 

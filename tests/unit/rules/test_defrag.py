@@ -8,7 +8,7 @@ import pytest
 
 from kvorum.errors import ConfigError
 from kvorum.rules.defrag import DEPTH_MAX, Rule, Sizes
-from tests.cases import for_each
+from tests.support.cases import for_each
 
 MIB = 1024 * 1024
 SIZES = Sizes(size=900 * MIB, in_use=600 * MIB, quota=1000 * MIB)

@@ -6,7 +6,7 @@ import pytest
 
 from kvorum.errors import ConfigError
 from kvorum.rules.schedule import Schedule
-from tests.cases import for_each
+from tests.support.cases import for_each
 
 BEGIN = datetime(2026, 12, 17, 13, 45, 30, tzinfo=UTC)  # a Thursday
 

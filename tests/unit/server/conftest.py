@@ -1,6 +1,6 @@
 import pytest
 
-from tests.unit.server.members import running
+from tests.support.server.members import running
 
 
 @pytest.fixture

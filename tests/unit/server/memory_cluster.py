@@ -18,9 +18,9 @@ from kvorum.raft import election
 from kvorum.server.bootstrap import open_member
 from kvorum.server.interfaces.peers import NoPeers, PeerError, RaftHandler
 from kvorum.server.server import EtcdServer
-from tests.unit.server.fakes import FakePeerApi
-from tests.unit.server.members import DEADLINE_S, options_of
-from tests.waiting import async_wait_until, in_time
+from tests.support.server.fakes import FakePeerApi
+from tests.support.server.members import DEADLINE_S, options_of
+from tests.support.waiting import async_wait_until, in_time
 
 # Elections happen only when a test asks for one, however slow the machine is.
 NO_TIMEOUTS = {"election_timeout_ms": 3_600_000, "initial_election_tick_advance": False}

@@ -14,7 +14,7 @@ from kvorum.logs.logger import NO_LOG
 from kvorum.proto.etcdserver_pb2 import Metadata
 from kvorum.server.bootstrap import OpenedMember, open_member
 from kvorum.wal import Wal, lock_newest
-from tests.unit.server.members import (
+from tests.support.server.members import (
     CLIENT_URLS,
     NEVER_S,
     PLAN,

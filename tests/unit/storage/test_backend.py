@@ -25,10 +25,10 @@ from kvorum.storage.buckets import (
     decode_u64,
     encode_u64,
 )
-from tests.exhaustion import no_file_above
-from tests.rows import revision_key
+from tests.support.exhaustion import no_file_above
+from tests.support.rows import revision_key
+from tests.support.waiting import wait_until
 from tests.unit.storage.test_online_defrag import commit_until, settle
-from tests.waiting import wait_until
 
 DEADLINE_S = 60.0
 

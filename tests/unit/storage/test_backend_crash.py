@@ -14,8 +14,8 @@ from hypothesis import strategies as st
 
 from kvorum.storage import Backend
 from kvorum.storage.buckets import CONSISTENT_INDEX, KEY, META, decode_u64, encode_u64
-from tests.rows import revision_key
-from tests.seeds import SEED
+from tests.support.rows import revision_key
+from tests.support.seeds import SEED
 from tests.unit.disk_writes import Writes
 from tests.unit.storage.writer import DELETE_BEHIND, ROWS_A_COMMIT, value_of
 

@@ -13,7 +13,7 @@ from kvorum.errors import ConfigError, CorruptionError
 from kvorum.storage import Backend
 from kvorum.storage.buckets import BUCKETS, KEY
 from kvorum.storage.files import open_database
-from tests.rows import revision_key
+from tests.support.rows import revision_key
 from tests.unit.storage.test_backend import open_backend
 from tests.unit.storage.test_lmdb_open import run
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 from random import Random
 
 from kvorum.storage.batch import Batch
-from tests.seeds import seeds
+from tests.support.seeds import seeds
 
 
 def test_keys_between_equals_a_full_sort_after_any_changes() -> None:

@@ -7,7 +7,7 @@ from hypothesis import strategies as st
 from kvorum.errors import DecodeError
 from kvorum.mvcc.revision import row_key
 from kvorum.storage import buckets
-from tests.rows import revision_key, tombstone_key
+from tests.support.rows import revision_key, tombstone_key
 
 i64 = st.integers(-(2**63), 2**63 - 1)
 revisions = st.integers(0, 2**63 - 1)

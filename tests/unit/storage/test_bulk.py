@@ -16,9 +16,9 @@ from kvorum.storage.bulk import BulkWriter, copy_database
 from kvorum.storage.environment import Row
 from kvorum.storage.files import open_database
 from kvorum.storage.lmdb_file import LmdbFile
-from tests.exhaustion import no_file_above
-from tests.rows import revision_key
-from tests.unit.storage.bbolt.forge import all_rows
+from tests.support.exhaustion import no_file_above
+from tests.support.rows import revision_key
+from tests.support.storage.bbolt.forge import all_rows
 
 
 def some_rows(count: int, size: int) -> list[Row]:

@@ -7,7 +7,7 @@ import time
 
 from kvorum.storage.batch import Batch
 from kvorum.storage.committer import Committer
-from tests.waiting import TIMEOUT_S, wait_until
+from tests.support.waiting import TIMEOUT_S, wait_until
 
 
 class LateEvent(threading.Event):

@@ -13,8 +13,8 @@ from kvorum.storage.buckets import KEY
 from kvorum.storage.bulk import BulkWriter, copy_database
 from kvorum.storage.layouts import LAYOUTS, SPLIT, TAIL_TABLES, Splitter, marker_of, tail_key
 from kvorum.storage.lmdb_file import LmdbFile
-from tests.seeds import SEED
-from tests.unit.mvcc.stores import open_client
+from tests.support.mvcc.stores import open_client
+from tests.support.seeds import SEED
 
 EDGES = (1, 2013, 2525, 4080, 6099, 6611, 8176, 10_195, 40_944)
 """The sizes at which a value's parts change."""

@@ -30,8 +30,8 @@ from kvorum.storage.buckets import (
 from kvorum.storage.environment import Row
 from kvorum.storage.files import DatabaseFile, open_database
 from kvorum.storage.lmdb_file import LmdbFile
-from tests.rows import revision_key
-from tests.seeds import SEED
+from tests.support.rows import revision_key
+from tests.support.seeds import SEED
 
 PAGE_BYTES = 4096
 LIVE_READER = """

@@ -13,8 +13,8 @@ from kvorum.storage.buckets import AUTH_ROLES, KEY, MARKS
 from kvorum.storage.environment import long_row
 from kvorum.storage.files import open_database
 from kvorum.storage.tables import LONG_KEYS_TABLE
-from tests.programs import run_python
-from tests.rows import revision_key
+from tests.support.programs import run_python
+from tests.support.rows import revision_key
 
 PRELUDE = """
 import mmap, os, pathlib, resource, sys

@@ -14,9 +14,9 @@ from kvorum.storage.buckets import AUTH_USERS, BUCKETS, KEY, LEASE, META
 from kvorum.storage.bulk import copy_database
 from kvorum.storage.lmdb_file import LmdbFile
 from kvorum.storage.online_defrag import Rewrite, RewriteCancelledError
-from tests.rows import revision_key
-from tests.seeds import SEED
-from tests.waiting import wait_until
+from tests.support.rows import revision_key
+from tests.support.seeds import SEED
+from tests.support.waiting import wait_until
 
 LONG = b"u" * 600  # longer than a key of LMDB
 

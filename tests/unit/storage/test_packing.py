@@ -17,9 +17,9 @@ from kvorum.storage.buckets import KEY
 from kvorum.storage.bulk import BulkWriter
 from kvorum.storage.layouts import LAYOUTS, SPLIT
 from kvorum.storage.lmdb_file import LmdbFile
-from tests.programs import run_python
-from tests.rows import revision_key
-from tests.seeds import SEED
+from tests.support.programs import run_python
+from tests.support.rows import revision_key
+from tests.support.seeds import SEED
 from tests.unit.storage.test_online_defrag import bring_over, copied, hold, install
 
 Model = dict[bytes, bytes]

@@ -13,8 +13,8 @@ from kvorum.storage.bbolt import BoltFile
 from kvorum.storage.buckets import BUCKETS, KEY
 from kvorum.storage.lmdb_file import LmdbFile
 from kvorum.storage.snapshot_stream import TRAILER_BYTES, SnapshotStream
-from tests.rows import revision_key
-from tests.unit.storage.bbolt.forge import all_rows
+from tests.support.rows import revision_key
+from tests.support.storage.bbolt.forge import all_rows
 
 
 @pytest.fixture

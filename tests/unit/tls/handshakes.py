@@ -5,7 +5,7 @@ from __future__ import annotations
 import ssl
 from pathlib import Path
 
-from tests.certificates import Pair
+from tests.support.certificates import Pair
 
 
 def handshake(

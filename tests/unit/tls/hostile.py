@@ -11,7 +11,17 @@ from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.hazmat.primitives.serialization import Encoding, PublicFormat
 
 from kvorum.tls import der
-from tests.chains import Template, authority, encode, integer, key_of, member, name, oid, sequence
+from tests.support.chains import (
+    Template,
+    authority,
+    encode,
+    integer,
+    key_of,
+    member,
+    name,
+    oid,
+    sequence,
+)
 
 CHAIN_BYTES = 98_000
 """Just below what OpenSSL takes."""

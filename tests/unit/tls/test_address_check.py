@@ -17,10 +17,10 @@ from kvorum.tls.address_check import is_address_of
 from kvorum.tls.blocking import TlsSocket
 from kvorum.tls.contexts import TlsClient, TlsServer
 from kvorum.tls.handshakes import Secured
-from tests.dns import Zone, reverse_name
+from tests.support.dns import Zone, reverse_name
+from tests.support.waiting import TIMEOUT_S, async_wait_until, in_time
 from tests.unit.tls.test_connection import Echo
 from tests.unit.tls.test_verifier import files, issued, named
-from tests.waiting import TIMEOUT_S, async_wait_until, in_time
 
 ADDRESS = "127.0.0.1"
 

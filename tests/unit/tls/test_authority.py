@@ -9,7 +9,7 @@ import pytest
 
 from kvorum.errors import ConfigError
 from kvorum.tls.authority import Authority, Usage
-from tests.certificates import Certificates, Pair
+from tests.support.certificates import Certificates, Pair
 from tests.unit.tls.handshakes import handshake
 
 

@@ -22,9 +22,9 @@ from kvorum.tls.connection import TlsConnection
 from kvorum.tls.contexts import TlsServer
 from kvorum.tls.handshakes import HANDSHAKE_THREADS, Handshake, Secured
 from kvorum.tls.session import Session
-from tests.certificates import Certificates
+from tests.support.certificates import Certificates
+from tests.support.waiting import async_wait_until
 from tests.unit.tls.test_contexts import info
-from tests.waiting import async_wait_until
 
 WAIT_S = 60.0
 BIG = bytes(range(256)) * 4096 * 5

@@ -17,8 +17,8 @@ from kvorum.errors import ConfigError
 from kvorum.logs.logger import NO_LOG
 from kvorum.tls.contexts import TlsClient, TlsServer
 from kvorum.tls.info import TlsInfo
-from tests.certificates import Certificates, Pair
-from tests.unit.server.fakes import recording_log
+from tests.support.certificates import Certificates, Pair
+from tests.support.server.fakes import recording_log
 
 NOBODY = 65534
 

@@ -23,7 +23,7 @@ from kvorum.tls.contexts import TlsServer
 from kvorum.tls.issuer import Signer, new_key
 from kvorum.tls.pem import read_certs, read_crl, write_certs, write_key
 from kvorum.tls.session import Session
-from tests.certificates import Certificates, Pair
+from tests.support.certificates import Certificates, Pair
 from tests.unit.tls.test_contexts import info, warnings_of
 
 

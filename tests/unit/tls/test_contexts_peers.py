@@ -14,8 +14,8 @@ from kvorum.embed.resources import find_start_error
 from kvorum.logs.logger import NO_LOG
 from kvorum.tls.contexts import TlsClient, TlsServer
 from kvorum.tls.info import TlsInfo
-from tests import chains
-from tests.chains import Case, authority, member
+from tests.support import chains
+from tests.support.chains import Case, authority, member
 from tests.unit.tls.test_contexts import refusal, warnings_of
 from tests.unit.tls.test_verifier import CA, ENCIPHERS_ONLY, REJECTED, files, issued, usage
 

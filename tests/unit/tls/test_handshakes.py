@@ -10,7 +10,7 @@ from unittest.mock import Mock
 import pytest
 
 from kvorum.tls.handshakes import BEGIN_ONE_IN, Handshake, Handshakes, Secured
-from tests.waiting import TIMEOUT_S, async_wait_until
+from tests.support.waiting import TIMEOUT_S, async_wait_until
 
 COUNT = 3 * BEGIN_ONE_IN
 

@@ -20,7 +20,7 @@ from kvorum.client import Client, TlsOptions
 from kvorum.client.calls.tls import ClientTls
 from kvorum.errors import ConfigError
 from kvorum.tls import memfd
-from tests import chains
+from tests.support import chains
 from tests.unit.client.calls.h2_server import EchoServer
 from tests.unit.client.calls.test_transport import echo
 from tests.unit.tls.test_verifier import files, issued

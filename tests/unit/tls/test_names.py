@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from kvorum.tls.names import PeerIdentity, names_to_look_up
-from tests.cases import for_each
+from tests.support.cases import for_each
 
 HOLDER = PeerIdentity("m1", ("one.example", "*.wide.example"), ("10.0.0.1", "::1"))
 

@@ -24,9 +24,9 @@ from kvorum.tls.contexts import TlsClient, TlsServer
 from kvorum.tls.issuer import Signer
 from kvorum.tls.pem import read_certs, read_crl, read_key
 from kvorum.tls.reload import Reloaded
-from tests.certificates import Certificates, Pair
-from tests.seeds import seeds
-from tests.unit.rounds import rounds
+from tests.support.certificates import Certificates, Pair
+from tests.support.rounds import rounds
+from tests.support.seeds import seeds
 from tests.unit.tls import hostile
 from tests.unit.tls.test_contexts import info
 from tests.unit.tls.test_contexts_chains import (

@@ -14,7 +14,7 @@ from kvorum.errors import ConfigError
 from kvorum.tls.authority import Authority, Usage
 from kvorum.tls.pem import read_certs
 from kvorum.tls.rotation import Rotation
-from tests.certificates import Pair
+from tests.support.certificates import Pair
 from tests.unit.tls.handshakes import handshake
 
 STEPS: tuple[Callable[[Rotation], object], ...] = (

@@ -30,9 +30,9 @@ from kvorum.tls.session import Session, use_chain
 from kvorum.tls.signatures import SLOW_CHECK_COST, check_cost, has_signed
 from kvorum.tls.trust import CLIENT_AUTH, Trust
 from kvorum.tls.verifier import Verifier
-from tests.chains import Case, authority, key_of, member, name
-from tests.seeds import SEED, seeds
-from tests.unit.rounds import rounds
+from tests.support.chains import Case, authority, key_of, member, name
+from tests.support.rounds import rounds
+from tests.support.seeds import SEED, seeds
 from tests.unit.tls import hostile
 from tests.unit.tls.test_verifier import CA, files, issued, named
 

@@ -39,15 +39,15 @@ from kvorum.tls.handshakes import Secured
 from kvorum.tls.info import TlsInfo
 from kvorum.tls.trust import CLIENT_AUTH, Trust
 from kvorum.tls.verifier import Verifier
-from tests import chains
-from tests.cases import for_each
-from tests.chains import Case, Template, authority, encode, member, sequence
-from tests.programs import run_program
-from tests.seeds import seeds
-from tests.unit.rounds import rounds, slow
+from tests.support import chains
+from tests.support.cases import for_each
+from tests.support.chains import Case, Template, authority, encode, member, sequence
+from tests.support.programs import run_program
+from tests.support.rounds import rounds, slow
+from tests.support.seeds import seeds
+from tests.support.waiting import async_wait_until
 from tests.unit.tls.test_connection import BIG, WAIT_S, Echo, accepting
 from tests.unit.tls.test_contexts import warnings_of
-from tests.waiting import async_wait_until
 
 CA = authority("ca")
 VERSIONS = pytest.mark.parametrize("version", ["TLS1.2", "TLS1.3"])

@@ -9,7 +9,7 @@ from kvorum.tls import verifier
 from kvorum.tls.contexts import load_trust
 from kvorum.tls.pem import read_certs
 from kvorum.tls.trust import CLIENT_AUTH
-from tests.certificates import Certificates
+from tests.support.certificates import Certificates
 
 
 def test_verifier_forgets_expired_certificates(tmp_path, monkeypatch):

@@ -14,8 +14,8 @@ from kvorum.wal import Wal, WalSnapshot
 from kvorum.wal.batch_decoder import RUN_BYTES, Run
 from kvorum.wal.reader import ContentsCollector, read_segments
 from kvorum.wal.segments import list_segments
-from tests.seeds import SEED
-from tests.unit.rounds import slow
+from tests.support.rounds import slow
+from tests.support.seeds import SEED
 
 
 def write_log(directory: Path, random: Random, batches: int) -> list[WalSnapshot]:

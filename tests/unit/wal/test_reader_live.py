@@ -9,7 +9,7 @@ import pytest
 
 from kvorum.proto.raftpb import Entry, HardState
 from kvorum.wal import Wal, WalSnapshot, read_wal, torn_write, valid_snapshot_entries
-from tests.seeds import seeds
+from tests.support.seeds import seeds
 
 
 def test_records_appended_as_the_reader_reaches_the_end_are_not_corruption(

@@ -15,9 +15,9 @@ from kvorum.proto.raftpb import Entry, HardState
 from kvorum.wal import Wal, read_wal
 from kvorum.wal.segments import list_segments
 from kvorum.wal.torn_write import SECTOR_BYTES
-from tests.seeds import SEED
-from tests.unit.rounds import slow
-from tests.unit.wal.logs import (
+from tests.support.rounds import slow
+from tests.support.seeds import SEED
+from tests.support.wal.logs import (
     SEGMENT_BYTES,
     START,
     Batch,

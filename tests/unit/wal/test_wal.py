@@ -26,9 +26,9 @@ from kvorum.wal.pipeline import SegmentPipeline
 from kvorum.wal.records import METADATA as METADATA_KIND
 from kvorum.wal.segments import list_segments
 from kvorum.wal.snapfiles import SnapshotFiles
-from tests.exhaustion import no_file_above, no_file_left, no_thread_left
-from tests.programs import run_python
-from tests.unit.wal.logs import (
+from tests.support.exhaustion import no_file_above, no_file_left, no_thread_left
+from tests.support.programs import run_python
+from tests.support.wal.logs import (
     METADATA,
     SEGMENT_BYTES,
     START,

@@ -15,8 +15,8 @@ from hypothesis import strategies as st
 from kvorum.proto.raftpb import HardState
 from kvorum.wal import Wal, WalSnapshot
 from kvorum.wal.segments import list_segments
+from tests.support.wal.logs import METADATA, SEGMENT_BYTES, START, contents, create, entries
 from tests.unit.disk_writes import Writes
-from tests.unit.wal.logs import METADATA, SEGMENT_BYTES, START, contents, create, entries
 
 Save = tuple[int, int, bool]
 """How many entries, of which size, and whether a state follows them."""

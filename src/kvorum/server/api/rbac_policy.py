@@ -5,7 +5,7 @@ rules are those of stock 3.6 for every emulated version: 3.4.33 and 3.5.26 lack 
 (docs/internals/threat-model.md). Only AuthStatus differs: it is open to all since 3.7. As in stock,
 a malformed request is reported before a missing permission.
 
-Source: responses of stock 3.4.23, 3.5.36 and 3.6.16 (`tests/interop/auth_matrix.py`).
+Source: responses of stock 3.4.23, 3.5.36 and 3.6.16 (`tests/support/interop/auth_matrix.py`).
 """
 
 from __future__ import annotations

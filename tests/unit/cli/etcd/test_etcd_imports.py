@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.programs import run_python
+from tests.support.programs import run_python
 
 NOT_NEEDED = {
     "bcrypt",

@@ -5,7 +5,7 @@ import threading
 from contextlib import ExitStack
 
 from kvorum.cli.etcd.event_loop import run_loop
-from tests.exhaustion import no_thread_left
+from tests.support.exhaustion import no_thread_left
 
 
 def test_jobs_at_thread_limit_wait_for_a_thread_and_loop_closes():

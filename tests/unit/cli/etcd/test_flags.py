@@ -21,7 +21,7 @@ from kvorum.config.flags import SUPPORTED, UNSUPPORTED
 from kvorum.embed.bootstrap import build_new_cluster
 from kvorum.errors import ConfigError
 from kvorum.logs.logger import NO_LOG, Event, Logger
-from tests.cases import for_each
+from tests.support.cases import for_each
 
 NINES = "9" * 5000
 

@@ -15,12 +15,12 @@ from kvorum import Etcd
 from kvorum.cli.etcdctl.commands.get import get, range_fields
 from kvorum.cli.shared.cobra import flag_set_of
 from kvorum.client import Client
-from tests.programs import start_program
-from tests.robustness.calls import Calls
-from tests.runbook.commands import OURS, etcdctl, output_of
-from tests.servers import Server, server_environment, start_server
+from tests.support.calls import Calls
+from tests.support.commands import OURS, etcdctl, output_of
+from tests.support.programs import start_program
+from tests.support.servers import Server, server_environment, start_server
+from tests.support.waiting import wait_until
 from tests.unit.cli.shared.test_progress import read_to_end
-from tests.waiting import wait_until
 
 
 @pytest.fixture(scope="module")

@@ -10,8 +10,8 @@ from urllib.request import urlopen
 
 import pytest
 
-from tests.programs import run_python
-from tests.servers import Server, server_environment, start_server
+from tests.support.programs import run_python
+from tests.support.servers import Server, server_environment, start_server
 
 DEADLINE_S = 60.0
 HISTOGRAM = "etcd_server_request_duration_seconds"

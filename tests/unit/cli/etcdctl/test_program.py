@@ -8,8 +8,8 @@ import sys
 
 import pytest
 
-from tests.cases import for_each
-from tests.programs import run_program, run_python
+from tests.support.cases import for_each
+from tests.support.programs import run_program, run_python
 from tests.unit.cli.etcdutl.runs import closed_pipe, run_into
 
 

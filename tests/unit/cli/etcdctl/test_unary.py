@@ -17,12 +17,12 @@ from kvorum.cli.etcdctl import wire
 from kvorum.cli.etcdctl.wire import BY_HAND_BYTES_MAX
 from kvorum.client.calls import methods
 from kvorum.errors import StatusError
-from tests.certificates import Certificates
-from tests.programs import run_program
-from tests.runbook.commands import etcdctl, output_of
-from tests.servers import Server, start_server
+from tests.support.certificates import Certificates
+from tests.support.commands import etcdctl, output_of
+from tests.support.programs import run_program
+from tests.support.servers import Server, start_server
+from tests.support.waiting import wait_until
 from tests.unit.cli.shared.test_program_imports import imported_by
-from tests.waiting import wait_until
 
 LIBRARY = "--max-recv-bytes=100000000"
 """What only the client library can do."""

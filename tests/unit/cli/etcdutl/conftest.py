@@ -4,8 +4,8 @@ from pathlib import Path
 
 import pytest
 
+from tests.support.datadir.files import make_database, make_snapshot
 from tests.unit.cli.etcdutl.runs import etcdutl
-from tests.unit.datadir.files import make_database, make_snapshot
 
 
 @pytest.fixture(scope="session")

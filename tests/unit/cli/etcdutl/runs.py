@@ -12,7 +12,7 @@ from subprocess import PIPE
 from typing import BinaryIO
 
 from kvorum.cli.etcdutl.program import run
-from tests.programs import run_program
+from tests.support.programs import run_program
 
 DEADLINE_S = 60
 COMMAND = (sys.executable, "-m", "kvorum.cli.etcdutl")

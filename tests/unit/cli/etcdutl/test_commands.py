@@ -13,7 +13,9 @@ import pytest
 
 from kvorum.datadir.hashkv import file_hash_kv
 from kvorum.datadir.status import snapshot_status
-from tests.programs import start_program
+from tests.support.datadir.files import make_database, make_snapshot, names_below
+from tests.support.programs import start_program
+from tests.support.rounds import slow
 from tests.unit.cli.etcdutl.runs import (
     COMMAND,
     DEADLINE_S,
@@ -21,8 +23,6 @@ from tests.unit.cli.etcdutl.runs import (
     output_of,
     run_into,
 )
-from tests.unit.datadir.files import make_database, make_snapshot, names_below
-from tests.unit.rounds import slow
 
 
 def test_snapshot_status_matches_datadir_in_every_format(snapshot: Path) -> None:

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from kvorum.proto.versions import DEFAULT_SERVER_VERSION
-from tests.programs import run_python
+from tests.support.programs import run_python
 from tests.unit.cli.etcdutl.runs import etcdutl, output_of
 
 

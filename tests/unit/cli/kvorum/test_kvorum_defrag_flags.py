@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from tests.programs import run_python
-from tests.servers import start_server
+from tests.support.programs import run_python
+from tests.support.servers import start_server
 
 
 def test_defrag_accepts_an_empty_rule_and_user_but_other_commands_do_not() -> None:

@@ -15,7 +15,6 @@ from kvorum.cli.kvorum.commands.pki.flags import certificate_document
 from kvorum.cli.kvorum.program import run
 from kvorum.cli.kvorum.root import ROOT
 from kvorum.cli.shared.cobra import find, flag_set_of
-from kvorum.ops.backup.catalog.layout import Backup
 from kvorum.ops.backup.catalog.listing import backup_document
 from kvorum.ops.backup.service.metrics import ServiceMetrics
 from kvorum.ops.doctor.findings import Check, Finding, Severity
@@ -23,19 +22,7 @@ from kvorum.ops.local.member import LocalMember
 from kvorum.ops.output import pluralize
 from kvorum.ops.upgrade import preflight
 from kvorum.tls.inspection import Certificate
-
-BACKUP = Backup(
-    directory="f",
-    file="full.db.zst",
-    cluster_id="1",
-    member="m1",
-    revision=2,
-    compact_revision=-1,
-    time_ms=0,
-    size_bytes=3,
-    sha256="00",
-    hash_kv=4,
-)
+from tests.support.ops.backup.sample import BACKUP
 
 
 @pytest.mark.parametrize("line", ["--version", "version", "defrag --version"])

@@ -16,9 +16,9 @@ from kvorum.cli.shared.cobra import Command, Group
 from kvorum.cli.shared.program import run_program
 from kvorum.cli.shared.stdio import escape
 from kvorum.ops.keys.sizes import Usage, build_tree, key_prefix
-from tests.robustness.calls import Calls
-from tests.seeds import seeds
-from tests.servers import start_server
+from tests.support.calls import Calls
+from tests.support.seeds import seeds
+from tests.support.servers import start_server
 
 PIECES = ["a", "é", "/", "/", "//", ":", " ", "\n", "\r", "\x1b[2J", "\x7f", "\x9b", "\u202e", "\\"]
 SURROGATES = ["\ud83d", "\udc9b"]

@@ -7,7 +7,7 @@ import pytest
 
 from kvorum.cli.kvorum.status_page import status_page
 from kvorum.ops.backup.service.metrics import ServiceMetrics
-from tests.servers import free_port
+from tests.support.servers import free_port
 
 
 @pytest.mark.parametrize("host", ["127.0.0.1", "localhost", "[::1]"])

@@ -7,7 +7,7 @@ import pytest
 from kvorum.cli.etcdctl.root import ROOT
 from kvorum.cli.etcdutl.root import ROOT as ETCDUTL
 from kvorum.cli.shared.cobra import Group, distance, find, flags_of
-from tests.cases import for_each
+from tests.support.cases import for_each
 
 
 @for_each(

@@ -17,10 +17,10 @@ from kvorum.cli.etcdutl.root import ROOT as ETCDUTL
 from kvorum.cli.kvorum.root import ROOT as KVORUM
 from kvorum.cli.shared.cobra import Group
 from kvorum.cli.shared.completion import candidates
-from tests.cases import for_each
-from tests.programs import run_program, run_python
-from tests.servers import server_environment
-from tests.waiting import wait_until
+from tests.support.cases import for_each
+from tests.support.programs import run_program, run_python
+from tests.support.servers import server_environment
+from tests.support.waiting import wait_until
 
 
 def words(root: Group, line: str) -> list[str]:

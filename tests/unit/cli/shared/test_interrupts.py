@@ -9,8 +9,8 @@ from pathlib import Path
 
 import pytest
 
-from tests.programs import run_python
-from tests.servers import free_port, server_environment
+from tests.support.programs import run_python
+from tests.support.servers import free_port, server_environment
 
 COMMANDS = {
     "etcdctl": ("--endpoints=127.0.0.1:1", "get", "k"),

@@ -14,9 +14,9 @@ from pathlib import Path
 
 import pytest
 
-from tests.servers import server_environment
+from tests.support.servers import server_environment
+from tests.support.waiting import wait_until
 from tests.unit.cli.etcdctl.test_program import etcdctl
-from tests.waiting import wait_until
 
 DEADLINE_S = 60.0
 

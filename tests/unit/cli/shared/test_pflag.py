@@ -16,7 +16,7 @@ from kvorum.cli.shared.pflag import (
     FlagError,
     FlagSet,
 )
-from tests.cases import for_each
+from tests.support.cases import for_each
 
 FLAGS = [
     Flag(name="prefix", kind=BOOL, default=False),

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from tests.programs import run_python
+from tests.support.programs import run_python
 
 # What Python itself has imported before the first line of ours is not counted.
 CODE = """

@@ -14,7 +14,7 @@ import pytest
 
 from kvorum import Etcd
 from kvorum.ops.local.child import start_bound_child
-from tests.servers import server_environment, start_server
+from tests.support.servers import server_environment, start_server
 
 # Latin-1; UTF-8; a control character; a surrogate in UTF-8.
 ODD = b"caf\xe9 Z\xc3\xbcrich \x80 \xed\xa0\x80."

@@ -10,7 +10,7 @@ from contextlib import suppress
 import pytest
 
 from kvorum.cli.shared.progress import DELAY_S
-from tests.programs import run_program, start_program
+from tests.support.programs import run_program, start_program
 
 WORK = """
 from kvorum.cli.shared import progress

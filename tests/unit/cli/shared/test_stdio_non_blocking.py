@@ -13,9 +13,9 @@ from pathlib import Path
 import pytest
 
 from kvorum import Etcd
-from tests.programs import start_program
-from tests.servers import start_server
-from tests.waiting import wait_until
+from tests.support.programs import start_program
+from tests.support.servers import start_server
+from tests.support.waiting import wait_until
 
 ETCDCTL = (sys.executable, "-m", "kvorum.cli.etcdctl")
 

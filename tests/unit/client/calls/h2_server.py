@@ -16,7 +16,7 @@ from h2.settings import SettingCodes, Settings
 
 from kvorum.client.calls.methods import Method
 from kvorum.proto.rpc_pb2 import PutRequest
-from tests.seeds import SEED
+from tests.support.seeds import SEED
 
 ECHO = Method("/test.Echo/Echo", PutRequest, PutRequest)
 HEADERS = [(":status", "200"), ("content-type", "application/grpc")]

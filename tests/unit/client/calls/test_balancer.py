@@ -16,12 +16,12 @@ from kvorum.client import Client, ClientOptions, DeadlineExceededError
 from kvorum.client.calls import balancer, direct
 from kvorum.client.calls.methods import PUT
 from kvorum.errors import NoLeaderError, NotSupportedForLearnerError, StatusError
-from tests.dns import Zone, black_hole
-from tests.programs import run_python
+from tests.support.client.fakes import FakeMember, Proxy, serving
+from tests.support.dns import Zone, black_hole
+from tests.support.programs import run_python
+from tests.support.waiting import async_wait_until, in_time
 from tests.unit.client.calls.h2_server import ECHO, EchoServer
 from tests.unit.client.calls.test_transport_failover import HOUR_S, answering, refusing
-from tests.unit.client.fakes import FakeMember, Proxy, serving
-from tests.waiting import async_wait_until, in_time
 
 PATIENT = ClientOptions(dial_timeout_s=HOUR_S, timeout_s=30)
 

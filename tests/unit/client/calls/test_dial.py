@@ -23,14 +23,14 @@ from kvorum.client.calls.retry import Backoff
 from kvorum.client.errors import ConnectionFailedError
 from kvorum.http2.frames import PING, frame
 from kvorum.ops.connection_errors import explain
-from tests.chains import Case, authority, member
-from tests.cycles import collect_cycles, collector_off
-from tests.dns import Zone, black_hole
+from tests.support.chains import Case, authority, member
+from tests.support.cycles import collect_cycles, collector_off
+from tests.support.dns import Zone, black_hole
+from tests.support.waiting import async_wait_until
 from tests.unit.client.calls.h2_server import EchoServer
 from tests.unit.client.calls.test_transport import echo
 from tests.unit.client.conftest import Clock
 from tests.unit.tls.test_verifier import ACCEPTED, REJECTED, files, issued, named
-from tests.waiting import async_wait_until
 
 CASES = ACCEPTED | {kind: lambda kind=kind: issued(member(kind)) for kind in ("ed25519", "p521")}
 

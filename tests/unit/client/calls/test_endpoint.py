@@ -7,8 +7,8 @@ import pytest
 
 from kvorum.client.calls.endpoint import EndpointRing, TlsUse, parse_endpoint
 from kvorum.errors import ConfigError
-from tests.cases import for_each
-from tests.seeds import seeds
+from tests.support.cases import for_each
+from tests.support.seeds import seeds
 
 
 @for_each(

@@ -27,9 +27,9 @@ from kvorum.tls.contexts import TlsClient
 from kvorum.tls.der import Cert
 from kvorum.tls.info import TlsInfo
 from kvorum.tls.session import Session
-from tests.chains import SERVER, Case, authority, member, name
-from tests.runbook.ops_cli import kvorum
-from tests.unit.rounds import slow
+from tests.support.chains import SERVER, Case, authority, member, name
+from tests.support.ops_cli import kvorum
+from tests.support.rounds import slow
 from tests.unit.tls.test_session_limits import remote_context
 from tests.unit.tls.test_verifier import ACCEPTED, CA, files, issued, named, usage
 

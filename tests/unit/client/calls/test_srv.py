@@ -12,7 +12,7 @@ from kvorum.client.calls.srv import (
     lookup,
     service_name,
 )
-from tests.dns import Zone, name_server
+from tests.support.dns import Zone, name_server
 
 
 def test_srv_records_are_sorted_by_priority_then_weight(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -15,9 +15,9 @@ from cryptography.hazmat.primitives.serialization import Encoding, NoEncryption,
 from kvorum import Etcd
 from kvorum.client.calls.tls import ClientTls, TlsOptions
 from kvorum.errors import ConfigError
-from tests.certificates import Certificates, Pair
-from tests.seeds import seeds
-from tests.servers import start_server
+from tests.support.certificates import Certificates, Pair
+from tests.support.seeds import seeds
+from tests.support.servers import start_server
 
 
 def server_context(pair, client_ca):

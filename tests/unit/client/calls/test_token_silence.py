@@ -13,9 +13,9 @@ from kvorum.client.calls.methods import AUTHENTICATE, LEASE_KEEP_ALIVE, PUT, RAN
 from kvorum.client.calls.transport import FirstAttempt
 from kvorum.errors import NoLeaderError
 from kvorum.proto import rpc_pb2 as rpc
-from tests.unit.client.calls.test_token import GuardedMember
-from tests.unit.client.fakes import Proxy, serving
-from tests.waiting import async_wait_until
+from tests.support.client.fakes import Proxy, serving
+from tests.support.client.guarded_member import GuardedMember
+from tests.support.waiting import async_wait_until
 
 SHORT_S = 0.05
 

@@ -28,10 +28,10 @@ from kvorum.http2.client import BANDWIDTH_PING
 from kvorum.http2.frames import U32, frame
 from kvorum.http2.hpack import literal
 from kvorum.proto.rpc_pb2 import PutRequest
-from tests.seeds import seeds
+from tests.support.seeds import seeds
+from tests.support.waiting import async_wait_until, in_time
 from tests.unit.client.calls.h2_server import ECHO, HEADERS, EchoServer, Peer
 from tests.unit.client.conftest import Clock
-from tests.waiting import async_wait_until, in_time
 
 WAIT_S = 60.0
 MIB = 1 << 20

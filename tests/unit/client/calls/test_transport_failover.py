@@ -37,11 +37,11 @@ from kvorum.errors import (
     WireError,
 )
 from kvorum.proto.rpc_pb2 import MemberAddRequest, MemberAddResponse, PutResponse, RangeResponse
-from tests.servers import free_port
+from tests.support.client.fakes import FakeMember, Proxy, client_of, serving
+from tests.support.servers import free_port
+from tests.support.waiting import async_wait_until
 from tests.unit.client.calls.h2_server import HEADERS, EchoServer
 from tests.unit.client.conftest import Clock
-from tests.unit.client.fakes import FakeMember, Proxy, client_of, serving
-from tests.waiting import async_wait_until
 
 HOUR_S = 3600
 DEAD = "127.0.0.1:1"

@@ -3,7 +3,7 @@ from collections.abc import AsyncIterator, Iterator
 import pytest
 
 from kvorum.client import Client, Session
-from tests.servers import Server, start_server
+from tests.support.servers import Server, start_server
 
 
 @pytest.fixture(scope="module")

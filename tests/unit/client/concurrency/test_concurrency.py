@@ -16,9 +16,9 @@ from kvorum.client import (
 from kvorum.client.calls.methods import ALARM
 from kvorum.errors import NotElectionLeaderError, SessionExpiredError
 from kvorum.proto.rpc_pb2 import NOSPACE, AlarmRequest
-from tests.servers import Server
+from tests.support.servers import Server
+from tests.support.waiting import async_wait_until
 from tests.unit.client.conftest import Clock
-from tests.waiting import async_wait_until
 
 DEADLINE_S = 60
 

@@ -15,10 +15,10 @@ from kvorum.client import Client, ConnectionLostError, Election, Mutex, Session,
 from kvorum.client.calls.methods import TXN
 from kvorum.client.calls.transport import Transport
 from kvorum.errors import LeaseNotFoundError, SessionExpiredError, WireError
-from tests.seeds import seeds
-from tests.servers import Server
+from tests.support.rounds import rounds
+from tests.support.seeds import seeds
+from tests.support.servers import Server
 from tests.unit.client.concurrency.test_concurrency import DEADLINE_S, keys_of, wait_for_keys
-from tests.unit.rounds import rounds
 
 
 class Network:

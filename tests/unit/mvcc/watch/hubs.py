@@ -20,7 +20,7 @@ from kvorum.proto.rpc_pb2 import (
     WatchResponse,
 )
 from kvorum.storage import Backend
-from tests.unit.mvcc.leases import LeaseBook
+from tests.support.mvcc.leases import LeaseBook
 
 TO_LAST_KEY = b"\0"
 

@@ -12,7 +12,7 @@ from kvorum.mvcc.keyvalue import key_of
 from kvorum.mvcc.watch.index import WatchGroup
 from kvorum.mvcc.watch.interfaces import WatchLimits
 from kvorum.proto.rpc_pb2 import WatchCreateRequest
-from tests.seeds import SEED
+from tests.support.seeds import SEED
 from tests.unit.mvcc.watch.hubs import TO_LAST_KEY, Member, member
 
 

@@ -13,9 +13,9 @@ import pytest
 from kvorum.mvcc.watch.interfaces import WatchLimits
 from kvorum.proto.ranges import prefix_range
 from kvorum.proto.rpc_pb2 import WatchRequest
-from tests.seeds import SEED
+from tests.support.rounds import slow
+from tests.support.seeds import SEED
 from tests.unit.mvcc.watch.hubs import Client, Member, member
-from tests.unit.rounds import slow
 
 pytestmark = pytest.mark.pure
 

@@ -6,7 +6,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from kvorum.mvcc.watch.intervals import IntervalMap, _Node
-from tests.seeds import SEED
+from tests.support.seeds import SEED
 
 keys = st.binary(max_size=3)
 intervals = st.tuples(keys, keys).filter(lambda pair: pair[0] < pair[1])

@@ -15,7 +15,7 @@ import pytest
 import yaml
 
 from kvorum.ops.deploy.monitoring import alerts_text, dashboard_text
-from tests.programs import run_program
+from tests.support.programs import run_program
 
 PROMTOOL = which("promtool")
 MINUTES = 70

@@ -14,7 +14,7 @@ from kvorum.ops.cluster_status import MemberView
 from kvorum.ops.deploy.member import MemberSpec, default_client_url
 from kvorum.ops.members.inherit import find_program, inherit_tls, inherit_whitelist, inherited_flags
 from kvorum.ops.members.plan import NewMember
-from tests.programs import run_program
+from tests.support.programs import run_program
 
 START = MemberSpec(
     name="m 4",

@@ -8,9 +8,9 @@ import pytest
 
 from kvorum.ops.pod.decision import Action, decide
 from kvorum.ops.pod.facts import Facts, History, Ids, Peer, Record
-from tests.cases import for_each
-from tests.seeds import seeds
-from tests.unit.ops.pod.model import FOREIGN, PODS, Pod, World, peer_at, release_in
+from tests.support.cases import for_each
+from tests.support.ops.pod.model import FOREIGN, PODS, Pod, World, peer_at, release_in
+from tests.support.seeds import seeds
 
 SIZES = (1, 3, 5)
 FAULTS = ("lose", "kill", "delete", "split", "api", "dns", "late", "heal", "user")

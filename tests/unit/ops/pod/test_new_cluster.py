@@ -18,7 +18,7 @@ from kvorum.ops.pod.password import read_password
 from kvorum.ops.pod.settings import PodSettings
 from kvorum.ops.recovery import bump
 from kvorum.storage import Backend
-from tests.unit.ops.pod.model import release_in
+from tests.support.ops.pod.model import release_in
 
 
 async def test_each_restore_has_a_later_revision_and_the_current_password(tmp_path, monkeypatch):

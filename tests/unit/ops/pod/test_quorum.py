@@ -5,7 +5,7 @@ import pytest
 from kvorum.client.calls.dial import DIAL_TIMED_OUT
 from kvorum.client.errors import ConnectDeadlineError, ConnectionFailedError, DeadlineExceededError
 from kvorum.ops.pod.quorum import QuorumFinder
-from tests.unit.ops.pod.model import Client, World, release_in
+from tests.support.ops.pod.model import Client, World, release_in
 
 
 @pytest.mark.parametrize(

@@ -31,9 +31,9 @@ from kvorum.ops.verify.baseline import (
 )
 from kvorum.ops.verify.comparison import compare_members, read_hash
 from kvorum.ops.verify.verdict import SAME, VerdictKind
-from tests.cluster import start_cluster, start_member
-from tests.seeds import seeds
-from tests.waiting import TIMEOUT_S, wait_until
+from tests.support.cluster import start_cluster, start_member
+from tests.support.seeds import seeds
+from tests.support.waiting import TIMEOUT_S, wait_until
 
 pytestmark = pytest.mark.integration
 KINDS = [

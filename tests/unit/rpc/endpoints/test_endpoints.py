@@ -19,7 +19,7 @@ from kvorum.rpc.endpoints.app import Endpoints
 from kvorum.rpc.http.messages import HttpRequest, HttpResponse
 from kvorum.rpc.metrics.calls import CallMetrics
 from kvorum.server.metrics.family import Values
-from tests.waiting import TIMEOUT_S, in_time
+from tests.support.waiting import TIMEOUT_S, in_time
 
 V3_4, V3_5, V3_6 = Version(3, 4), Version(3, 5), Version(3, 6)
 

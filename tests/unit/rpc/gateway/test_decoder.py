@@ -20,7 +20,8 @@ from kvorum.proto.versions import Version
 from kvorum.rpc.gateway import decoder, stream, values
 from kvorum.rpc.gateway.values import ValueReader
 from kvorum.rpc.http.http1 import WAITING_BYTES_MAX
-from tests.seeds import seeds
+from tests.support.seeds import seeds
+from tests.support.waiting import TIMEOUT_S, async_wait_until, in_time
 from tests.unit.rpc.gateway.test_gateway_websocket import opened
 from tests.unit.rpc.gateway_client import (
     KEEP_ALIVE,
@@ -30,7 +31,6 @@ from tests.unit.rpc.gateway_client import (
     WATCH,
     serve,
 )
-from tests.waiting import TIMEOUT_S, async_wait_until, in_time
 
 T = TypeVar("T")
 

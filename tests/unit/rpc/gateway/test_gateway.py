@@ -15,6 +15,7 @@ from kvorum.proto.versions import Version
 from kvorum.rpc.gateway import unary
 from kvorum.rpc.http import http1
 from kvorum.rpc.http.exchange import BODY_BYTES_MAX
+from tests.support.waiting import async_wait_until
 from tests.unit.rpc.gateway_client import (
     BUG,
     FAIL,
@@ -30,7 +31,6 @@ from tests.unit.rpc.gateway_client import (
     line,
     serve,
 )
-from tests.waiting import async_wait_until
 
 CREATE = f'{{"create_request":{{"key":"{KEY}"}}}}'
 JSON_TOO_LARGE = b'{"error":"http: request body too large","code":8,"message":'

@@ -12,6 +12,7 @@ import pytest
 
 from kvorum.errors import StoppedError
 from kvorum.rpc.http import on_http2 as plain
+from tests.support.waiting import async_wait_until
 from tests.unit.rpc.gateway_client import (
     DEADLINE_S,
     FAIL,
@@ -22,7 +23,6 @@ from tests.unit.rpc.gateway_client import (
     WATCH,
     GatewayServer,
 )
-from tests.waiting import async_wait_until
 
 CREATE = f'{{"create_request":{{"key":"{KEY}"}}}}'.encode()
 

@@ -20,6 +20,7 @@ from wsproto.events import (
 )
 
 from kvorum.rpc.http import websocket
+from tests.support.waiting import async_wait_until
 from tests.unit.rpc.gateway.test_gateway import CREATE
 from tests.unit.rpc.gateway_client import (
     DEADLINE_S,
@@ -28,7 +29,6 @@ from tests.unit.rpc.gateway_client import (
     GatewayServer,
     serve,
 )
-from tests.waiting import async_wait_until
 
 
 class Socket:

@@ -20,8 +20,8 @@ from kvorum.rpc.gateway import encode
 from kvorum.rpc.gateway.base64 import from_base64
 from kvorum.rpc.gateway.encode import json_chunks, string_to_json, to_json
 from kvorum.rpc.gateway.jsonpb import JsonError, parse_first, read_message
-from tests.cases import for_each
-from tests.seeds import seeds
+from tests.support.cases import for_each
+from tests.support.seeds import seeds
 
 INT64 = st.integers(-(2**63), 2**63 - 1)
 UINT64 = st.integers(0, 2**64 - 1)

@@ -10,7 +10,7 @@ from kvorum.proto import auth_pb2 as auth
 from kvorum.proto import rpc_pb2 as rpc
 from kvorum.rpc.gateway.jsonpb import JsonError
 from kvorum.rpc.gateway.protojson import read_message
-from tests.cases import for_each
+from tests.support.cases import for_each
 
 
 def refusal(text: str, kind: Any = rpc.RangeRequest) -> str:

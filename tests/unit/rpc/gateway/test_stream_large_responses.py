@@ -12,9 +12,9 @@ from wsproto.events import TextMessage
 
 from kvorum.proto.rpc_pb2 import WatchResponse
 from kvorum.rpc.gateway import encode
+from tests.support.waiting import async_wait_until
 from tests.unit.rpc.gateway import test_gateway_http2, test_gateway_websocket
 from tests.unit.rpc.gateway_client import WATCH, GatewayServer, line, serve
-from tests.waiting import async_wait_until
 
 NextLine = Callable[[], Awaitable[object]]
 PART = WatchResponse(events=[{"kv": {"key": bytes(90)}}] * 100).SerializeToString()

@@ -10,9 +10,8 @@ import pytest
 
 from kvorum.errors import Code, DeadlineError, StatusError
 from kvorum.rpc.grpc.metadata import parse_timeout_s
-from tests.cases import for_each
-from tests.unit.idle_clock import settle
-from tests.unit.rpc.peer import (
+from tests.support.cases import for_each
+from tests.support.rpc.peer import (
     BUG,
     DATA,
     EAGER,
@@ -26,7 +25,8 @@ from tests.unit.rpc.peer import (
     http2_frame,
     messages_in,
 )
-from tests.waiting import async_wait_until
+from tests.support.waiting import async_wait_until
+from tests.unit.idle_clock import settle
 
 BUG_TOLD = ("13", "internal error; see the server log")
 

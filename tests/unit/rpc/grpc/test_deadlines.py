@@ -9,7 +9,7 @@ import pytest
 from kvorum.clock import monotonic_s
 from kvorum.rpc.grpc import deadlines as module
 from kvorum.rpc.grpc.deadlines import Deadlines
-from tests.waiting import TIMEOUT_S, in_time
+from tests.support.waiting import TIMEOUT_S, in_time
 
 
 class Waiting:

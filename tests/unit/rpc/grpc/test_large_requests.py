@@ -19,9 +19,9 @@ from kvorum.rpc.gateway.decoder import Decoder
 from kvorum.rpc.gateway.jsonpb import TOO_DEEP
 from kvorum.rpc.grpc import large_requests
 from kvorum.server.scheduling.fair_semaphore import FairSemaphore
-from tests.seeds import seeds
-from tests.unit.rpc.peer import ECHO, LATER, H2Client, messages_in
-from tests.waiting import async_wait_until
+from tests.support.rpc.peer import ECHO, LATER, H2Client, messages_in
+from tests.support.seeds import seeds
+from tests.support.waiting import async_wait_until
 
 EMPTY_COMPARE = b"\x0a\x00"
 FIELDS = (

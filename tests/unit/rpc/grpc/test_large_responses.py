@@ -13,9 +13,9 @@ from kvorum.mvcc.response_body import Chunks, ResponseBody, Rows
 from kvorum.mvcc.revision import PUT_ROW_BYTES
 from kvorum.rpc.grpc import large_responses
 from kvorum.server.scheduling.long_response import LongResponse
-from tests.unit.mvcc.stores import open_client
-from tests.unit.rpc.peer import LATER, STREAM, H2Client, grpc_frame, messages_in
-from tests.waiting import async_wait_until
+from tests.support.mvcc.stores import open_client
+from tests.support.rpc.peer import LATER, STREAM, H2Client, grpc_frame, messages_in
+from tests.support.waiting import async_wait_until
 
 PART_BYTES = 100_000
 PARTS = [bytes([number]) * PART_BYTES for number in range(60)]

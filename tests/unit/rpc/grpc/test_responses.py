@@ -8,7 +8,15 @@ from hypothesis import strategies as st
 
 from kvorum.errors import Code, StatusError
 from kvorum.rpc.grpc.responses import percent_encode, status_block
-from tests.unit.rpc.peer import ECHO, FAIL, MESSAGE_BYTES_MAX, SIZED, STREAM, H2Client, messages_in
+from tests.support.rpc.peer import (
+    ECHO,
+    FAIL,
+    MESSAGE_BYTES_MAX,
+    SIZED,
+    STREAM,
+    H2Client,
+    messages_in,
+)
 
 START = [(":status", "200"), ("content-type", "application/grpc")]
 OK = [("grpc-status", "0")]

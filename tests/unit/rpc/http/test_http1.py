@@ -15,9 +15,9 @@ from kvorum.config.config import Config
 from kvorum.rpc.http import http1
 from kvorum.rpc.http.messages import HttpRequest, HttpResponse
 from kvorum.rpc.listener import Listener, bind
+from tests.support.rpc.peer import Log
+from tests.support.waiting import TIMEOUT_S, in_time
 from tests.unit.rpc import gateway_client
-from tests.unit.rpc.peer import Log
-from tests.waiting import TIMEOUT_S, in_time
 
 
 class App:

@@ -13,8 +13,8 @@ from kvorum.logs.logger import Event, Level, Logger
 from kvorum.proto.rpc_pb2 import PutRequest, PutResponse, TxnRequest, TxnResponse
 from kvorum.rpc.metrics.calls import CallMetrics, Client, EndedCall, known_methods
 from kvorum.rpc.metrics.slow_calls import SlowCalls
+from tests.support.rpc.peer import ECHO, FAIL, LATER, STREAM, H2Client
 from tests.unit.idle_clock import settle
-from tests.unit.rpc.peer import ECHO, FAIL, LATER, STREAM, H2Client
 
 LABELS = {ECHO: ("Echo", "t.T", "unary"), LATER: ("Later", "t.T", "unary")}
 

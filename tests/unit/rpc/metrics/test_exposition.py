@@ -8,7 +8,7 @@ from kvorum.histogram import Histogram
 from kvorum.rpc.metrics.exposition import number, render
 from kvorum.rpc.metrics.families import FAMILIES
 from kvorum.server.metrics.family import Family, Kind, Summary, counter, gauge, histogram
-from tests.cases import for_each
+from tests.support.cases import for_each
 
 
 def test_exposition_parses_with_prometheus_client() -> None:

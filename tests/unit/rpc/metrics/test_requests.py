@@ -25,7 +25,7 @@ from kvorum.rpc.metrics.requests import (
     text_of,
     touched,
 )
-from tests.cases import for_each
+from tests.support.cases import for_each
 
 SECRET = "s3cret"
 

@@ -17,7 +17,7 @@ from kvorum.rpc.metrics.busiest import SAMPLING_STEP, Busiest
 from kvorum.rpc.metrics.calls import Client as Caller
 from kvorum.rpc.metrics.calls import EndedCall
 from kvorum.rpc.services import insight
-from tests.unit.embed.clusters import member_of, new_url
+from tests.support.embed.clusters import member_of, new_url
 
 PERIOD_S = 30.0
 

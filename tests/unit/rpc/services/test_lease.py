@@ -8,8 +8,8 @@ from kvorum.proto.rpc_pb2 import LeaseKeepAliveRequest, LeaseKeepAliveResponse
 from kvorum.rpc.grpc.frames import HEAD_BYTES
 from kvorum.rpc.services.lease import RUNNING_MAX, KeepAlives
 from kvorum.server.interfaces.coroutines import Deferred
-from tests.seeds import seeds
-from tests.waiting import async_wait_until
+from tests.support.seeds import seeds
+from tests.support.waiting import async_wait_until
 
 
 class Stream:

@@ -22,8 +22,8 @@ from kvorum.rpc.grpc.routing import GrpcApp
 from kvorum.rpc.listener import Listener, bind
 from kvorum.rpc.services import maintenance
 from kvorum.rpc.services.snapshot import UNSENT_BYTES_MAX
+from tests.support.waiting import async_wait_until
 from tests.unit.idle_clock import IdleClock
-from tests.waiting import async_wait_until
 
 PATH = "/etcdserverpb.Maintenance/Snapshot"
 PIECE_BYTES = 100_000

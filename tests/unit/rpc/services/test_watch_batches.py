@@ -11,10 +11,10 @@ import pytest
 from kvorum.proto.rpc_pb2 import CompactionRequest, WatchCreateRequest, WatchRequest
 from kvorum.rpc.grpc.metadata import Metadata
 from kvorum.rpc.services.watch_batches import BATCH_BYTES_MAX, Batcher
-from tests.robustness.calls import Calls
-from tests.seeds import seeds
-from tests.servers import start_server
-from tests.waiting import async_wait_until
+from tests.support.calls import Calls
+from tests.support.seeds import seeds
+from tests.support.servers import start_server
+from tests.support.waiting import async_wait_until
 
 BUFFER_BYTES = 100_000
 

@@ -20,8 +20,8 @@ from kvorum.server.api import rbac_policy
 from kvorum.server.metrics.request_text import request_text
 from kvorum.server.scheduling.long_reads import await_response
 from kvorum.server.server import EtcdServer
-from tests.unit.mvcc.stores import put_op, range_op, txn_op
-from tests.unit.server.members import put, rows, running
+from tests.support.mvcc.stores import put_op, range_op, txn_op
+from tests.support.server.members import put, rows, running
 
 MEGABYTE = b"v" * 1_000_000
 

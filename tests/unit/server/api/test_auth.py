@@ -18,8 +18,8 @@ from kvorum.proto.raft_auth_pb2 import (
 )
 from kvorum.server.api import credentials
 from kvorum.server.server import EtcdServer
-from tests.unit.server.members import DEADLINE_S, running
-from tests.waiting import in_time
+from tests.support.server.members import DEADLINE_S, running
+from tests.support.waiting import in_time
 
 PASSWORD = b"a password that is looked for"
 

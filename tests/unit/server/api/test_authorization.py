@@ -29,10 +29,10 @@ from kvorum.server.api import rbac_policy
 from kvorum.server.api.cluster import PEER_URLS_MAX
 from kvorum.server.apply.applier import AuthorizedApply
 from kvorum.server.interfaces.clients import Caller
-from tests.random_requests import METHODS, Requests
-from tests.seeds import seeds
-from tests.unit.server.members import ask, put, running
-from tests.waiting import async_wait_until
+from tests.support.random_requests import METHODS, Requests
+from tests.support.seeds import seeds
+from tests.support.server.members import ask, put, running
+from tests.support.waiting import async_wait_until
 
 OPEN_TO_ALL = {"Authenticate", "Check", "List"}
 

@@ -25,11 +25,11 @@ from kvorum.rpc.grpc import auth as grpc_auth
 from kvorum.server.concurrency.queue import Queues
 from kvorum.server.interfaces.clients import LeaseTtl
 from kvorum.server.scheduling.long_reads import await_response
-from tests.rows import apply_range
-from tests.seeds import seeds
+from tests.support.rows import apply_range
+from tests.support.seeds import seeds
+from tests.support.server.members import DEADLINE_S, running
+from tests.support.waiting import async_wait_until, in_time
 from tests.unit.server.api.test_authorization import enable_auth, services
-from tests.unit.server.members import DEADLINE_S, running
-from tests.waiting import async_wait_until, in_time
 
 pytestmark = [pytest.mark.pure, pytest.mark.usefixtures("forked_workers")]
 

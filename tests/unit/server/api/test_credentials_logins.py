@@ -10,8 +10,8 @@ from kvorum.auth.passwords import hash_password, is_password
 from kvorum.errors import AuthFailedError
 from kvorum.proto import raft_auth_pb2 as auth
 from kvorum.server.api import credentials
+from tests.support.waiting import TIMEOUT_S, async_wait_until, in_time
 from tests.unit.server.api.test_credentials import member_with
-from tests.waiting import TIMEOUT_S, async_wait_until, in_time
 
 pytestmark = [pytest.mark.pure, pytest.mark.usefixtures("forked_workers")]
 

@@ -7,7 +7,7 @@ import pytest
 from kvorum.errors import CompactedError, FutureRevisionError
 from kvorum.proto.rpc_pb2 import CompactionRequest, PutRequest, RangeRequest, RequestOp, TxnRequest
 from kvorum.server.server import EtcdServer
-from tests.unit.server.members import ask
+from tests.support.server.members import ask
 
 NEWEST = 4
 

@@ -14,15 +14,9 @@ from kvorum.server.interfaces.peers import WrongTargetError
 from kvorum.server.replication.wal_thread import WalJob
 from kvorum.server.server import EtcdServer
 from kvorum.server.workers.snapshot import Format
-from tests.unit.server.members import (
-    DEADLINE_S,
-    crashed_copy,
-    put,
-    rows,
-    running,
-)
+from tests.support.server.members import DEADLINE_S, crashed_copy, put, rows, running
+from tests.support.waiting import async_wait_until
 from tests.unit.server.snapshots.test_receiver import LEADER, OLD, download, reopened, snapshot_of
-from tests.waiting import async_wait_until
 
 
 async def test_message_for_another_member_id_is_rejected_without_effect(server: EtcdServer) -> None:

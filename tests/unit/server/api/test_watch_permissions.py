@@ -10,9 +10,9 @@ from kvorum.proto import rpc_pb2 as rpc
 from kvorum.server.api import watch_permissions
 from kvorum.server.api.watch_permissions import WatchPermissions
 from kvorum.server.interfaces.clients import Caller
+from tests.support.server.members import running
+from tests.support.waiting import async_wait_until
 from tests.unit.server.api.test_authorization import enable_auth
-from tests.unit.server.members import running
-from tests.waiting import async_wait_until
 
 
 class Sink:

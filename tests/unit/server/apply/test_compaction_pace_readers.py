@@ -16,11 +16,11 @@ from kvorum.mvcc.store import Store
 from kvorum.server.apply.compaction_pace import CompactionPace
 from kvorum.storage import Backend
 from kvorum.storage.buckets import KEY
-from tests.programs import start_program
-from tests.seeds import SEED
+from tests.support.programs import start_program
+from tests.support.seeds import SEED
+from tests.support.waiting import wait_until
 from tests.unit.mvcc.watch.hubs import Member
 from tests.unit.storage.test_online_defrag import commit_until, copied, hold, install
-from tests.waiting import wait_until
 
 KEYS = 3_000
 BLOCKED_WORKER = """

@@ -38,9 +38,8 @@ from kvorum.server.interfaces.proposal import Proposal
 from kvorum.server.scheduling.long_reads import LongRead, await_response
 from kvorum.server.server import EtcdServer
 from kvorum.storage import Backend, CommitFailedError
-from tests.unit.mvcc.stores import delete_op, put_op, range_op, txn_op
-from tests.unit.server.apply.test_quota import ACTIVATE, DEACTIVATE, alarm
-from tests.unit.server.members import (
+from tests.support.mvcc.stores import delete_op, put_op, range_op, txn_op
+from tests.support.server.members import (
     DEADLINE_S,
     NEVER_S,
     ask,
@@ -54,7 +53,8 @@ from tests.unit.server.members import (
     rows,
     running,
 )
-from tests.waiting import async_wait_until, in_time
+from tests.support.waiting import async_wait_until, in_time
+from tests.unit.server.apply.test_quota import ACTIVATE, DEACTIVATE, alarm
 
 UNKNOWN = InternalRaftRequest(downgrade_version_test={"ver": "3.7.0"}).SerializeToString()
 

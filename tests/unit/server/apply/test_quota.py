@@ -28,9 +28,9 @@ from kvorum.server.api.member import MemberApi
 from kvorum.server.apply.alarms import alarm_text
 from kvorum.server.apply.quota import log_quota, put_cost, txn_cost
 from kvorum.server.server import EtcdServer
-from tests.unit.mvcc.stores import delete_op, put_op, txn_op
-from tests.unit.server.members import DEADLINE_S, ask, put, put_nowait, rows, running
-from tests.waiting import async_wait_until, in_time
+from tests.support.mvcc.stores import delete_op, put_op, txn_op
+from tests.support.server.members import DEADLINE_S, ask, put, put_nowait, rows, running
+from tests.support.waiting import async_wait_until, in_time
 
 NOSPACE, CORRUPT = 1, 2
 ACTIVATE, DEACTIVATE = AlarmRequest.ACTIVATE, AlarmRequest.DEACTIVATE

@@ -6,8 +6,8 @@ import pytest
 
 from kvorum.proto.rpc_pb2 import CompactionRequest
 from kvorum.storage import Backend
-from tests.unit.server.members import ask, put, put_many, running
-from tests.waiting import async_wait_until
+from tests.support.server.members import ask, put, put_many, running
+from tests.support.waiting import async_wait_until
 
 
 @pytest.mark.pure

@@ -52,8 +52,8 @@ from kvorum.server.concurrency.queue import Queues
 from kvorum.server.concurrency.session import Sessions
 from kvorum.server.concurrency.watch_reader import BUFFERED_MAX
 from kvorum.server.server import EtcdServer
-from tests.unit.server.members import DEADLINE_S, ask, put, rows, running
-from tests.waiting import async_wait_until, in_time
+from tests.support.server.members import DEADLINE_S, ask, put, rows, running
+from tests.support.waiting import async_wait_until, in_time
 
 LEASE = 0x3E8
 

@@ -19,8 +19,8 @@ from kvorum.server.maintenance.compactor import (
     Retention,
     rule_of,
 )
-from tests.unit.server.members import put_many, running
-from tests.waiting import async_wait_until
+from tests.support.server.members import put_many, running
+from tests.support.waiting import async_wait_until
 
 S = 10**9
 MINUTE_S, HOUR_S = 60, 3600

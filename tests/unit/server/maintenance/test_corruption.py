@@ -11,8 +11,8 @@ import pytest
 from kvorum.mvcc.compaction_hash import CompactionHash, CompactionHashes
 from kvorum.server.maintenance.corruption import CorruptionChecker, InconsistentError
 from kvorum.server.maintenance.key_hashes import Hashed
+from tests.support.server.fakes import FakePeerApi, recording_log
 from tests.unit.server.clusters import open_cluster, url_of, voter
-from tests.unit.server.fakes import FakePeerApi, recording_log
 
 OURS = Hashed(value=77, compact_revision=5, revision=10)
 

@@ -22,8 +22,8 @@ from kvorum.storage import Backend
 from kvorum.storage.buckets import CONSISTENT_INDEX, KEY, META, encode_u64
 from kvorum.storage.lmdb_file import LmdbFile
 from kvorum.storage.online_defrag import Rewrite
-from tests.exhaustion import no_thread_left
-from tests.rows import hash_all, revision_key
+from tests.support.exhaustion import no_thread_left
+from tests.support.rows import hash_all, revision_key
 
 pytestmark = pytest.mark.usefixtures("forked_workers")
 

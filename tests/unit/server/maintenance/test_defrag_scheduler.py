@@ -10,8 +10,8 @@ from kvorum.rules.schedule import Schedule
 from kvorum.server.interfaces.peers import DatabaseState, DefragReason, PeerError
 from kvorum.server.maintenance.defrag_scheduler import DefragScheduler
 from kvorum.server.maintenance.remote_defrag import Databases, OwnDatabase
+from tests.support.server.fakes import FakePeerApi, recording_log
 from tests.unit.server.clusters import open_cluster, url_of, voter
-from tests.unit.server.fakes import FakePeerApi, recording_log
 
 NOON = datetime(2026, 12, 17, 12, tzinfo=UTC)
 STATE = DatabaseState(size=9, in_use=1, quota=0, compacted=-1, is_busy=False)

@@ -15,9 +15,9 @@ from kvorum.proto.rpc_pb2 import CompactionRequest, TxnRequest
 from kvorum.server.maintenance import index_saver
 from kvorum.server.server import EtcdServer
 from kvorum.storage.buckets import KEY, MARKS
-from tests.unit.mvcc.stores import put_op
-from tests.unit.server.members import Clock, ask, crashed_copy, put, put_many, rows, running
-from tests.waiting import async_wait_until
+from tests.support.mvcc.stores import put_op
+from tests.support.server.members import Clock, ask, crashed_copy, put, put_many, rows, running
+from tests.support.waiting import async_wait_until
 
 
 @pytest.fixture(autouse=True)

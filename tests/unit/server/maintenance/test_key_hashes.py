@@ -11,8 +11,8 @@ from kvorum.mvcc.revision import NEVER_COMPACTED
 from kvorum.proto.rpc_pb2 import CompactionRequest
 from kvorum.server.maintenance import key_hashes
 from kvorum.server.server import EtcdServer
-from tests.unit.server.members import DEADLINE_S, ask, put, put_many
-from tests.waiting import async_wait_until, in_time
+from tests.support.server.members import DEADLINE_S, ask, put, put_many
+from tests.support.waiting import async_wait_until, in_time
 
 
 async def compact(server: EtcdServer, revision: int) -> None:

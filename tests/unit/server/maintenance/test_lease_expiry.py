@@ -15,9 +15,9 @@ from kvorum.proto.rpc_pb2 import LeaseGrantRequest
 from kvorum.server.maintenance.lease_expiry import REVOKES_PER_ROUND_MAX, LeaseManager
 from kvorum.server.server import EtcdServer
 from kvorum.storage import Backend
+from tests.support.server.members import Clock, options_of, put, rows, running
+from tests.support.waiting import async_wait_until
 from tests.unit.idle_clock import settle
-from tests.unit.server.members import Clock, options_of, put, rows, running
-from tests.waiting import async_wait_until
 
 TTL_S = 1000
 CHECKPOINT_S = 300.0

@@ -30,9 +30,9 @@ from kvorum.server.snapshots import sender
 from kvorum.server.workers.pool import wait_committed
 from kvorum.storage.bbolt import BoltFile
 from kvorum.storage.buckets import KEY
-from tests.unit.server.members import ask, put, rows
+from tests.support.server.members import ask, put, rows
+from tests.support.waiting import TIMEOUT_S, async_wait_until, in_time
 from tests.unit.server.memory_cluster import memory_cluster
-from tests.waiting import TIMEOUT_S, async_wait_until, in_time
 
 pytestmark = [pytest.mark.usefixtures("forked_workers"), pytest.mark.pure]
 

@@ -6,7 +6,7 @@ import math
 
 from kvorum.rules.defrag import Sizes
 from kvorum.server.maintenance.quota_forecast import SAMPLES_MIN, QuotaForecast
-from tests.unit.server.fakes import recording_log
+from tests.support.server.fakes import recording_log
 
 GIB = 1 << 30
 WARNING = "the database is nearing its quota, at which writes are rejected (NOSPACE)"

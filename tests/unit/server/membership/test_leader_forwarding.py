@@ -9,10 +9,10 @@ import pytest
 from kvorum import errors
 from kvorum.server.interfaces.peers import PeerError, PeerRefusedError
 from kvorum.server.membership import leader_forwarding
-from tests.cycles import collect_cycles, collector_off
+from tests.support.cycles import collect_cycles, collector_off
+from tests.support.server.members import Clock
+from tests.support.waiting import TIMEOUT_S, async_wait_until
 from tests.unit.server.clusters import open_cluster, url_of, voter
-from tests.unit.server.members import Clock
-from tests.waiting import TIMEOUT_S, async_wait_until
 
 CROWD = 1000
 SILENCE = object()

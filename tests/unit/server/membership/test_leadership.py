@@ -29,10 +29,10 @@ from kvorum.server.interfaces.peers import PeerError, PeerRefusedError
 from kvorum.server.membership.connectivity import Connectivity
 from kvorum.server.membership.leader_forwarding import LeaderForwarder
 from kvorum.server.membership.leadership import LEADERLESS_MAX, TRANSFER_TOOK_TOO_LONG, Leadership
+from tests.support.server.fakes import FakePeerApi, recording_log
+from tests.support.server.members import options_of
+from tests.support.waiting import TIMEOUT_S, in_time
 from tests.unit.server.clusters import learner, open_cluster, url_of, voter
-from tests.unit.server.fakes import FakePeerApi, recording_log
-from tests.unit.server.members import options_of
-from tests.waiting import TIMEOUT_S, in_time
 
 
 class LocalMember:

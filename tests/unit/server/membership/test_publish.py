@@ -25,10 +25,10 @@ from kvorum.proto.versions import EMULATED_MINORS, Version
 from kvorum.server.membership.downgrade import DowngradeManager
 from kvorum.server.membership.publish import Publisher
 from kvorum.server.server import EtcdServer
+from tests.support.server.fakes import Events, FakePeerApi, recording_log
+from tests.support.server.members import running
+from tests.support.waiting import async_wait_until, in_time
 from tests.unit.server.clusters import open_cluster, url_of, voter
-from tests.unit.server.fakes import Events, FakePeerApi, recording_log
-from tests.unit.server.members import running
-from tests.waiting import async_wait_until, in_time
 
 V3_4, V3_5, V3_6 = Version(3, 4), Version(3, 5), Version(3, 6)
 

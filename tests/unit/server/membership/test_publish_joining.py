@@ -19,8 +19,8 @@ from kvorum.proto.raftpb import Entry, EntryType, Message, MessageType
 from kvorum.proto.rpc_pb2 import PutRequest
 from kvorum.proto.versions import Version
 from kvorum.server.membership import publish
+from tests.support.waiting import async_wait_until
 from tests.unit.server.memory_cluster import MemoryCluster
-from tests.waiting import async_wait_until
 
 TERM = 2
 PLAN = bootstrap({name: [f"http://{name}:2380"] for name in ("m1", "m2", "m3")}, "token")

@@ -30,8 +30,8 @@ from kvorum.proto.versions import Version
 from kvorum.raft import DropReason, ProposalDroppedError
 from kvorum.server.membership.connectivity import HEALTHY_S, Connectivity
 from kvorum.server.membership.reconfiguration import Reconfiguration
+from tests.support.waiting import TIMEOUT_S, async_wait_until, in_time
 from tests.unit.server.clusters import learner, open_cluster, url_of, voter
-from tests.waiting import TIMEOUT_S, async_wait_until, in_time
 
 NEW_URL = "http://new:2380"
 

@@ -12,8 +12,8 @@ from kvorum.server.metrics.counters import MemberCounters
 from kvorum.server.metrics.families import MEMBER_FAMILIES
 from kvorum.server.metrics.family import Kind
 from kvorum.server.server import EtcdServer
-from tests.unit.server.members import DEADLINE_S, ask, put, running
-from tests.waiting import async_wait_until, in_time
+from tests.support.server.members import DEADLINE_S, ask, put, running
+from tests.support.waiting import async_wait_until, in_time
 
 FAMILIES = {family.name: family for family in MEMBER_FAMILIES}
 

@@ -16,7 +16,7 @@ from kvorum.proto.rpc_pb2 import (
     TxnRequest,
 )
 from kvorum.server.metrics.request_text import compact, entry_text, quoted, request_text
-from tests.cases import for_each
+from tests.support.cases import for_each
 
 HEADER = RequestHeader(ID=11547407559096950021)
 HEAD = "header:<ID:11547407559096950021 >"

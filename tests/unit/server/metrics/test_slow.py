@@ -8,9 +8,9 @@ from kvorum.proto import entries
 from kvorum.proto.rpc_pb2 import PutRequest, RangeRequest, RequestOp, TxnRequest
 from kvorum.server.metrics.counters import MemberCounters
 from kvorum.server.metrics.slow import SlowRequests
-from tests.odd_requests import nested_txn
-from tests.unit.server.fakes import recording_log
-from tests.unit.server.members import put, running
+from tests.support.odd_requests import nested_txn
+from tests.support.server.fakes import recording_log
+from tests.support.server.members import put, running
 
 MESSAGE = "apply request took too long"
 

@@ -17,8 +17,8 @@ from kvorum.server.replication.heartbeat_thread import (
     HeartbeatThread,
     stall_source,
 )
-from tests.unit.server.members import Clock
-from tests.waiting import wait_until
+from tests.support.server.members import Clock
+from tests.support.waiting import wait_until
 
 INTERVAL_S = 0.02
 

@@ -22,7 +22,7 @@ from kvorum.server.bootstrap import open_member
 from kvorum.server.replication.proposal_queue import ProposalLimits
 from kvorum.server.server import EtcdServer
 from kvorum.wal import Wal, WalSnapshot
-from tests.unit.server.members import (
+from tests.support.server.members import (
     DEADLINE_S,
     NEVER_S,
     NO_TICKS,
@@ -37,7 +37,7 @@ from tests.unit.server.members import (
     rows,
     running,
 )
-from tests.waiting import in_time
+from tests.support.waiting import in_time
 
 
 class Waiter:

@@ -14,7 +14,7 @@ from kvorum.server.replication.proposal_queue import (
     ProposalLimits,
     ProposalQueue,
 )
-from tests.seeds import seeds
+from tests.support.seeds import seeds
 
 pytestmark = pytest.mark.pure
 

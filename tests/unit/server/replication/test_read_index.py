@@ -12,8 +12,8 @@ import pytest
 
 from kvorum.errors import CompactedError, RequestTimeoutError, StoppedError
 from kvorum.server.server import EtcdServer
-from tests.unit.server.members import Clock, put, running
-from tests.waiting import TIMEOUT_S, in_time
+from tests.support.server.members import Clock, put, running
+from tests.support.waiting import TIMEOUT_S, in_time
 
 
 def ask(server: EtcdServer, answer: Callable[[Any], bytes]) -> asyncio.Future[bytes]:

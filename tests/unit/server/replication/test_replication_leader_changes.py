@@ -20,9 +20,9 @@ from kvorum.proto.rpc_pb2 import (
     RangeResponse,
 )
 from kvorum.server.server import EtcdServer
-from tests.unit.server.members import DEADLINE_S, Clock, put, put_nowait, rows, running
+from tests.support.server.members import DEADLINE_S, Clock, put, put_nowait, rows, running
+from tests.support.waiting import async_wait_until, in_time
 from tests.unit.server.memory_cluster import MemoryCluster, memory_cluster
-from tests.waiting import async_wait_until, in_time
 
 pytestmark = pytest.mark.usefixtures("forked_workers")
 

@@ -15,8 +15,8 @@ from kvorum.server.replication.retention import (
     RELEASE_DELAY_S,
     LogRetention,
 )
-from tests.seeds import seeds
-from tests.unit.server.members import Clock
+from tests.support.seeds import seeds
+from tests.support.server.members import Clock
 
 VALUES = [None, b"small", bytes(1 << 20), bytes(16 << 20)]
 

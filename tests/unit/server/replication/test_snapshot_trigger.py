@@ -20,9 +20,8 @@ from kvorum.server.replication.wal_thread import WalJob, noop
 from kvorum.server.server import EtcdServer
 from kvorum.server.workers.pool import wait_committed
 from kvorum.wal import SnapshotFiles
-from tests.unit.conftest import use_wal_segments_of
-from tests.unit.embed.clusters import cluster_of_three
-from tests.unit.server.members import (
+from tests.support.embed.clusters import cluster_of_three
+from tests.support.server.members import (
     crashed_copy,
     founding,
     options_of,
@@ -31,9 +30,10 @@ from tests.unit.server.members import (
     rows,
     running,
 )
+from tests.support.waiting import async_wait_until
+from tests.unit.conftest import use_wal_segments_of
 from tests.unit.server.memory_cluster import fail_transactions, memory_cluster
 from tests.unit.server.replication.test_replication_leader_changes import stalled_disk
-from tests.waiting import async_wait_until
 
 SMALL: dict[str, Any] = {"snapshot_count": 50, "snapshot_catchup_entries": 10, "max_snapshots": 2}
 

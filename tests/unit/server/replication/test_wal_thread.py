@@ -14,8 +14,8 @@ from kvorum.proto.raftpb import Entry, HardState
 from kvorum.server.replication.wal_thread import AppendJob, WalJob, WalWriter
 from kvorum.wal import Wal, WalContents, WalSnapshot
 from kvorum.wal.writer import WalFailedError
-from tests.unit.server.members import DEADLINE_S
-from tests.waiting import async_wait_until, in_time
+from tests.support.server.members import DEADLINE_S
+from tests.support.waiting import async_wait_until, in_time
 
 
 class Bench:

@@ -11,9 +11,9 @@ import pytest
 
 from kvorum.errors import TooManyRequestsError
 from kvorum.server.scheduling.fair_semaphore import FairSemaphore
-from tests.cycles import collect_cycles, collector_off
-from tests.seeds import seeds
-from tests.unit.server.members import DEADLINE_S
+from tests.support.cycles import collect_cycles, collector_off
+from tests.support.seeds import seeds
+from tests.support.server.members import DEADLINE_S
 
 
 class Work:

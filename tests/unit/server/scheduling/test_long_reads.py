@@ -36,9 +36,9 @@ from kvorum.server.scheduling.inline_reads import SHORT_RANGE_KEYS_MAX
 from kvorum.server.scheduling.long_reads import LongRead, LongReads
 from kvorum.server.scheduling.long_response import LongResponse, abandon
 from kvorum.server.server import EtcdServer
-from tests.seeds import seeds
-from tests.unit.server.members import DEADLINE_S, ask, running
-from tests.waiting import async_wait_until, in_time
+from tests.support.seeds import seeds
+from tests.support.server.members import DEADLINE_S, ask, running
+from tests.support.waiting import async_wait_until, in_time
 
 KEYS = 3000
 CLIENTS = 5

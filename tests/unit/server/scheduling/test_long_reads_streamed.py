@@ -14,10 +14,10 @@ from kvorum.proto.rpc_pb2 import CompactionRequest, DeleteRangeRequest, PutReque
 from kvorum.server.scheduling import long_reads as scheduling
 from kvorum.server.scheduling import time_budget, unsent
 from kvorum.server.scheduling.long_reads import LongRead
-from tests.rows import apply_range
-from tests.seeds import seeds
-from tests.unit.server.members import ask, running
-from tests.waiting import async_wait_until
+from tests.support.rows import apply_range
+from tests.support.seeds import seeds
+from tests.support.server.members import ask, running
+from tests.support.waiting import async_wait_until
 
 KEYS = 120
 HELD_BYTES = 2000

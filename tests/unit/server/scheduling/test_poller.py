@@ -8,7 +8,7 @@ import pytest
 
 from kvorum.errors import NoLeaderError
 from kvorum.server.scheduling.poller import Poller
-from tests.cycles import collect_cycles, collector_off
+from tests.support.cycles import collect_cycles, collector_off
 
 
 async def test_waiters_share_one_timer_and_wake_in_order():

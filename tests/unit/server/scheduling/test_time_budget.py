@@ -16,7 +16,7 @@ from kvorum.server.scheduling.time_budget import (
     current_client,
     next_turn,
 )
-from tests.seeds import seeds
+from tests.support.seeds import seeds
 
 STEP_S = 0.0004
 HOP_S = 0.0001

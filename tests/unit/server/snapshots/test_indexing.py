@@ -17,12 +17,12 @@ from kvorum.server.workers.snapshot import Format
 from kvorum.storage.buckets import AUTH_USERS, LEASE, MEMBERS
 from kvorum.storage.layouts import SPLIT
 from kvorum.storage.lmdb_file import LmdbFile
-from tests.seeds import SEED, seeds
-from tests.unit.mvcc.stores import Client, open_client
+from tests.support.mvcc.stores import Client, open_client
+from tests.support.seeds import SEED, seeds
+from tests.support.server.members import put_many, running
+from tests.support.waiting import async_wait_until
 from tests.unit.mvcc.test_saved_index import assert_equal
-from tests.unit.server.members import put_many, running
 from tests.unit.server.snapshots.test_receiver import download
-from tests.waiting import async_wait_until
 
 pytestmark = pytest.mark.usefixtures("forked_workers")
 

@@ -36,8 +36,8 @@ from kvorum.storage.buckets import (
     TERM,
     decode_u64,
 )
-from tests.seeds import SEED
-from tests.unit.server.members import (
+from tests.support.seeds import SEED
+from tests.support.server.members import (
     NEVER_S,
     PLAN,
     crashed_copy,
@@ -48,7 +48,7 @@ from tests.unit.server.members import (
     rows,
     running,
 )
-from tests.waiting import async_wait_until
+from tests.support.waiting import async_wait_until
 
 pytestmark = pytest.mark.usefixtures("forked_workers")
 

@@ -29,11 +29,11 @@ from kvorum.server.snapshots.sender import (
 from kvorum.storage import Backend
 from kvorum.storage.bbolt import BoltFile
 from kvorum.storage.buckets import CONSISTENT_INDEX, KEY, META, TERM, encode_u64
-from tests.rows import revision_key
-from tests.seeds import SEED
-from tests.servers import workers_of
-from tests.unit.server.members import running
-from tests.waiting import async_wait_until
+from tests.support.rows import revision_key
+from tests.support.seeds import SEED
+from tests.support.server.members import running
+from tests.support.servers import workers_of
+from tests.support.waiting import async_wait_until
 
 ROWS_COUNT = 3_000
 

@@ -15,11 +15,11 @@ from kvorum.server.interfaces.peers import PeerError
 from kvorum.server.replication import snapshot_trigger
 from kvorum.server.server import EtcdServer
 from kvorum.server.workers.pool import wait_committed
-from tests.seeds import seeds
-from tests.unit.rounds import rounds
-from tests.unit.server.members import put, put_many, rows
+from tests.support.rounds import rounds
+from tests.support.seeds import seeds
+from tests.support.server.members import put, put_many, rows
+from tests.support.waiting import async_wait_until
 from tests.unit.server.memory_cluster import MemoryCluster, fail_transactions, memory_cluster
-from tests.waiting import async_wait_until
 
 pytestmark = pytest.mark.usefixtures("forked_workers")
 

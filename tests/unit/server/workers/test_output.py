@@ -9,7 +9,7 @@ from random import Random
 import pytest
 
 from kvorum.server.workers.output import WorkerOutput
-from tests.seeds import SEED
+from tests.support.seeds import SEED
 
 RECEIVE_BYTES_MAX = 256 * 1024
 

@@ -16,7 +16,7 @@ import uvloop
 from kvorum.errors import StatusError
 from kvorum.server.workers.pool import DatabaseWorkers
 from kvorum.storage import Backend
-from tests.waiting import async_wait_until
+from tests.support.waiting import async_wait_until
 
 NUMBERS = 60
 

@@ -15,10 +15,10 @@ from kvorum.storage.bbolt.engine import Engine
 from kvorum.storage.bbolt.format import KEY_BYTES_MAX
 from kvorum.storage.buckets import AUTH_USERS, BUCKETS, KEY
 from kvorum.storage.dirlock import FileLock
-from tests.cases import for_each
-from tests.seeds import seeds
-from tests.unit.storage.bbolt import forge
-from tests.unit.storage.bbolt.model import Model, check_shape, contents_in, contents_of, create
+from tests.support.cases import for_each
+from tests.support.seeds import seeds
+from tests.support.storage.bbolt import forge
+from tests.support.storage.bbolt.model import Model, check_shape, contents_in, contents_of, create
 
 
 def commit(engine, rows, bucket=KEY):

@@ -18,11 +18,11 @@ from kvorum.storage.batch import Batch
 from kvorum.storage.bbolt.engine import Engine
 from kvorum.storage.bbolt.format import BRANCH, PAGE_HEADER
 from kvorum.storage.buckets import BUCKETS, KEY
-from tests.cases import for_each
-from tests.programs import run_program
-from tests.seeds import seeds
-from tests.unit.storage.bbolt import forge
-from tests.unit.storage.bbolt.model import contents_of
+from tests.support.cases import for_each
+from tests.support.programs import run_program
+from tests.support.seeds import seeds
+from tests.support.storage.bbolt import forge
+from tests.support.storage.bbolt.model import contents_of
 
 PAGE = forge.SMALL_PAGE
 ROWS = forge.rows_of(150, 60, prefix=b"k" * 150)

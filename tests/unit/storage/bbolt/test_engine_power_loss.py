@@ -12,8 +12,8 @@ import pytest
 from kvorum.errors import KvorumError
 from kvorum.storage.bbolt.engine import Engine
 from kvorum.storage.bbolt.freelist import Freelist
-from tests.seeds import seeds
-from tests.unit.storage.bbolt.model import Model, contents_in, contents_of, create
+from tests.support.seeds import seeds
+from tests.support.storage.bbolt.model import Model, contents_in, contents_of, create
 
 PAGE_BYTES, SECTOR_BYTES = 1024, 512
 COMMITS_COUNT = 10

@@ -16,7 +16,7 @@ from kvorum.storage.bbolt import BoltFile, BoltLayout, is_bolt
 from kvorum.storage.bbolt.format import KEY_BYTES_MAX, VALUE_BYTES_MAX, Meta, fnv1a_64, unpack_meta
 from kvorum.storage.bbolt.tree import BATCH_BYTES
 from kvorum.storage.files import open_database
-from tests.unit.storage.bbolt.forge import (
+from tests.support.storage.bbolt.forge import (
     Row,
     add_freelist,
     add_pages,

@@ -12,8 +12,8 @@ import pytest
 from kvorum.errors import CorruptionError
 from kvorum.storage.bbolt import BoltFile, is_bolt
 from kvorum.storage.bbolt.format import BRANCH, LEAF, META, META_BYTES
-from tests.cases import for_each
-from tests.unit.storage.bbolt.forge import (
+from tests.support.cases import for_each
+from tests.support.storage.bbolt.forge import (
     SMALL_PAGE,
     add_freelist,
     add_pages,

@@ -15,9 +15,9 @@ from hypothesis import strategies as st
 from kvorum.storage.bbolt import BoltFile, BoltLayout, write_bolt
 from kvorum.storage.bbolt.format import BRANCH, LEAF, NO_FREELIST, PAGE_HEADER
 from kvorum.storage.bbolt.layout import CHUNK_BYTES
-from tests.cases import for_each
-from tests.unit.rounds import rounds
-from tests.unit.storage.bbolt.forge import Row, all_rows, build, meta_of, pages_of_type, rows_of
+from tests.support.cases import for_each
+from tests.support.rounds import rounds
+from tests.support.storage.bbolt.forge import Row, all_rows, build, meta_of, pages_of_type, rows_of
 
 # Sizes around what fills a page, half of one, a quarter (where buckets stop being inline).
 _BORDERS = [

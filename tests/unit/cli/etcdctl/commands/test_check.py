@@ -13,8 +13,8 @@ import pytest
 
 from kvorum.cli.etcdctl.commands import check
 from kvorum.cli.etcdctl.commands.check_load import Bar, Results
-from tests.programs import run_program
-from tests.servers import start_server
+from tests.support.programs import run_program
+from tests.support.servers import start_server
 
 LOAD = check.Load(100, 5)
 

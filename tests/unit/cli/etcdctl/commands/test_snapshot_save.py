@@ -19,10 +19,10 @@ from kvorum.cli.etcdctl.commands.snapshot_file import SnapshotFile
 from kvorum.cli.shared.exits import CommandError
 from kvorum.client.calls.methods import SNAPSHOT
 from kvorum.proto.rpc_pb2 import SnapshotResponse
-from tests.servers import server_environment
+from tests.support.client.fakes import FakeMember, serving
+from tests.support.servers import server_environment
+from tests.support.waiting import async_wait_until, in_time
 from tests.unit.cli.shared.test_progress import read_to_end
-from tests.unit.client.fakes import FakeMember, serving
-from tests.waiting import async_wait_until, in_time
 
 DATABASE = bytes(range(256)) * 64
 TRAILER = sha256(DATABASE).digest()

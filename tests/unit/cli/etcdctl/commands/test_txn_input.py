@@ -8,7 +8,7 @@ from kvorum.cli.etcdctl.commands.txn_comparison import parse_comparison
 from kvorum.cli.etcdctl.commands.typed_words import split_args
 from kvorum.cli.shared.exits import CommandError, Exit
 from kvorum.proto.rpc_pb2 import Compare
-from tests.cases import for_each
+from tests.support.cases import for_each
 
 
 @for_each(

@@ -7,8 +7,8 @@ from base64 import b64decode
 from pathlib import Path
 
 from kvorum.storage.files import open_database
+from tests.support.datadir.files import PASSWORD
 from tests.unit.cli.etcdutl.runs import COMMAND, closed_pipe, etcdutl, output_of, run_into
-from tests.unit.datadir.files import PASSWORD
 
 
 def json_lines(*words: str | Path) -> list[dict[str, object]]:

@@ -21,7 +21,7 @@ import yaml
 
 from kvorum.cli.kvorum.program import run
 from kvorum.cli.kvorum.root import DEPLOY
-from tests.programs import run_program
+from tests.support.programs import run_program
 
 DIRECTORY = Path(__file__).parents[5] / "deploy"
 UNITS = [name for name in DEPLOY.names if name.endswith((".service", ".timer"))]

@@ -12,8 +12,8 @@ import pytest
 import yaml
 
 from kvorum.cli.kvorum.program import run
-from tests.programs import run_program
-from tests.seeds import seeds
+from tests.support.programs import run_program
+from tests.support.seeds import seeds
 from tests.unit.cli.kvorum.commands.test_deploy import printed
 
 PIECES = ["a", " ", "%u", "%", "$", "$(HOME)", "${HOME}", "#", ";", "é", "*", "=", "-", "{", "&"]

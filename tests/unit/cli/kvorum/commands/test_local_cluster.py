@@ -14,7 +14,7 @@ from kvorum.ops.local import member as local_member
 from kvorum.ops.local.cluster import LocalCluster
 from kvorum.ops.local.member import LocalClusterError
 from kvorum.proto.versions import DEFAULT_SERVER_VERSION
-from tests.servers import free_port
+from tests.support.servers import free_port
 
 
 def refused(capfd: pytest.CaptureFixture[str], *words: str) -> str:

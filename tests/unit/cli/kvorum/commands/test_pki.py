@@ -19,8 +19,8 @@ from cryptography import x509
 from cryptography.hazmat.primitives.serialization import Encoding
 
 from kvorum.cli.kvorum.program import run
-from tests.certificates import Certificates, Pair
-from tests.servers import free_port
+from tests.support.certificates import Certificates, Pair
+from tests.support.servers import free_port
 from tests.unit.tls.handshakes import handshake
 
 PEM = Encoding.PEM

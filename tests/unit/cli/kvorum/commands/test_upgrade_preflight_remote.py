@@ -7,7 +7,7 @@ from kvorum.ops.implementation import KVORUM
 from kvorum.ops.upgrade.target import Target
 from kvorum.proto.rpc_pb2 import StatusResponse
 from kvorum.proto.versions import Version
-from tests.cases import for_each
+from tests.support.cases import for_each
 
 MEMBER = SimpleNamespace(label="m1", status=StatusResponse(version="3.5.26"))
 ETCD = "python3.13 -X utf8 -I /opt/kvorum/bin/etcd"

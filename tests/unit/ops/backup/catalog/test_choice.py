@@ -31,7 +31,7 @@ from kvorum.ops.backup.catalog.lineage import (
 from kvorum.ops.backup.catalog.listing import catalog_document
 from kvorum.ops.backup.catalog.origin import with_origin
 from kvorum.ops.recovery.point_in_time import RestoreTarget, choose_backups
-from tests.cases import for_each
+from tests.support.cases import for_each
 from tests.unit.ops.backup.catalog import store_life
 
 CURRENT = "current"

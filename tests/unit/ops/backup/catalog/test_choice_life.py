@@ -18,7 +18,7 @@ from kvorum.ops.backup.catalog.lineage import group_lineages, stored_row, witnes
 from kvorum.ops.backup.stores.errors import StoreError
 from kvorum.ops.errors import OperationError
 from kvorum.ops.recovery.point_in_time import RestoreTarget, find_backups
-from tests.seeds import seeds
+from tests.support.seeds import seeds
 from tests.unit.ops.backup.catalog.store_life import UNCERTAINTY_MAX, Cluster, StoreWriter
 
 EVENTS_COUNT = 25

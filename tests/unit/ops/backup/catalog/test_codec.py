@@ -18,7 +18,7 @@ from cryptography.hazmat.primitives.serialization import (
 
 from kvorum.errors import ConfigError, CorruptionError
 from kvorum.ops.backup.catalog.codec import Packer, Unpacker
-from tests.programs import run_program
+from tests.support.programs import run_program
 
 CONTENT = b"some rows, " * 100_000
 

@@ -13,7 +13,7 @@ from kvorum.ops.backup.catalog.layout import Backup, Segment
 from kvorum.ops.backup.catalog.lineage import group_lineages, witness_of
 from kvorum.ops.backup.catalog.position import Position
 from kvorum.proto.rpc_pb2 import StatusResponse
-from tests.seeds import seeds
+from tests.support.seeds import seeds
 
 FILE = "full.db.zst"
 

@@ -2,7 +2,7 @@ import pytest
 
 from kvorum.errors import ConfigError
 from kvorum.ops.backup.catalog.layout import format_time, parse_time
-from tests.cases import for_each
+from tests.support.cases import for_each
 
 
 @for_each("zone", ["", "Z", "+00:00"])

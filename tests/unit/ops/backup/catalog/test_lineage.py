@@ -10,7 +10,7 @@ from kvorum.ops.backup.catalog.choice import choose_lineage
 from kvorum.ops.backup.catalog.layout import Backup
 from kvorum.ops.backup.catalog.lineage import group_lineages, superseded_by
 from kvorum.ops.recovery.point_in_time import RestoreTarget
-from tests.seeds import seeds
+from tests.support.seeds import seeds
 from tests.unit.ops.test_recovery_point_in_time import backup, chosen, successor
 
 

@@ -10,7 +10,7 @@ from kvorum.errors import ConfigError
 from kvorum.ops.backup.catalog.layout import Backup, Catalog, Segment
 from kvorum.ops.backup.catalog.timeline import windows_at
 from kvorum.ops.recovery.point_in_time import RestoreTarget, choose_backups
-from tests.seeds import seeds
+from tests.support.seeds import seeds
 from tests.unit.ops.backup.catalog.test_lineage import once
 from tests.unit.ops.test_recovery_point_in_time import backup, chosen
 

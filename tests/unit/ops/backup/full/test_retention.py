@@ -20,7 +20,7 @@ from kvorum.ops.backup.full.retention import (
 )
 from kvorum.ops.backup.stores.errors import MANIFEST, Upload
 from kvorum.ops.backup.stores.store import DirectoryStore
-from tests.cases import for_each
+from tests.support.cases import for_each
 
 NOW = datetime(2026, 12, 17, 12, 0, tzinfo=UTC)
 HOUR = timedelta(hours=1)

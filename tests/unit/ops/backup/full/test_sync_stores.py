@@ -15,9 +15,9 @@ from kvorum.ops.backup.full.retention import Retention, remove_expired
 from kvorum.ops.backup.full.sync_stores import StoreSync
 from kvorum.ops.backup.stores.errors import MANIFEST
 from kvorum.ops.backup.stores.store import DirectoryStore
-from tests.seeds import seeds
+from tests.support.ops.backup.large_store import fill_store
+from tests.support.seeds import seeds
 from tests.unit.ops.backup.full.test_retention import HOUR, NOW, directory, stored
-from tests.unit.ops.backup.large_store import fill_store
 
 OWNERS = [("1", "production"), ("1", "same flags"), ("2", "test")]
 

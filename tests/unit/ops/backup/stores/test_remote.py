@@ -12,8 +12,8 @@ from kvorum.ops.backup.stores.errors import StoreError, translate_store_errors
 from kvorum.ops.backup.stores.remote import _use_proxy, library_options
 from kvorum.ops.backup.stores.store import open_store, place_of
 from kvorum.ops.backup.stores.url import StoreUrl
-from tests.cases import for_each
-from tests.servers import free_port
+from tests.support.cases import for_each
+from tests.support.servers import free_port
 
 
 def test_azure_cli_variables_count_unless_adlfs_has_an_account(

@@ -1,0 +1,24 @@
+"""Test parameters that belong to a higher tier than their test (tests/support/tiers.py)."""
+
+from __future__ import annotations
+
+from typing import Any
+
+import pytest
+
+from tests.support.tiers import STOCK_TIERS
+
+
+def extended(*values: object, id: str | None = None) -> Any:
+    """A costly repetition of a case that a lower tier runs."""
+    return pytest.param(*values, id=id, marks=pytest.mark.extended)
+
+
+def stock_versions(*versions: str) -> list[Any]:
+    """Minor versions such as "3.4", each in the tier that has its stock binaries."""
+    return [
+        pytest.param(
+            version, id=f"stock{version}", marks=getattr(pytest.mark, STOCK_TIERS[version])
+        )
+        for version in versions
+    ]
