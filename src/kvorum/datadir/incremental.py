@@ -18,7 +18,8 @@ from pathlib import Path
 from struct import Struct
 from typing import BinaryIO, Final, Literal, Self
 
-from kvorum.datadir.hashkv import compact_revision, live_rows, newest_revision
+from kvorum.datadir.hashkv import compact_revision, newest_revision
+from kvorum.datadir.key_index import live_rows
 from kvorum.errors import ConfigError, CorruptionError
 from kvorum.lease.lease import Lease
 from kvorum.mvcc.keyvalue import parse

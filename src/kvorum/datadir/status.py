@@ -13,10 +13,10 @@ from pathlib import Path
 import google_crc32c
 
 from kvorum.datadir.inputs import HASH_BYTES, check_readable, has_hash, open_input
+from kvorum.datadir.key_index import OfflineIndex
 from kvorum.datadir.sha import ChecksumVerifier
 from kvorum.errors import ConfigError, CorruptionError
-from kvorum.mvcc.keyvalue import parse
-from kvorum.mvcc.revision import check_row, is_tombstone, main_of
+from kvorum.mvcc.revision import main_of
 from kvorum.storage.buckets import KEY, META, STORAGE_VERSION
 from kvorum.storage.files import DatabaseFile, Progress, Row
 
@@ -76,13 +76,13 @@ def snapshot_status(path: Path, *, progress: Progress | None = None) -> Snapshot
 
 def _summed(database: DatabaseFile, progress: Progress | None) -> SnapshotStatus:
     crc, rows_count = 0, 0
-    in_keys, living = False, set[bytes]()
+    in_keys, index = False, OfflineIndex()
     for name, rows in _all_rows(database, progress):
         if name is not None:
             crc = int(google_crc32c.extend(crc, name))
             in_keys = name == KEY.name
         elif in_keys:
-            _follow(living, rows)
+            index.add(rows)
         crc = int(google_crc32c.extend(crc, b"".join(chain.from_iterable(rows))))
         rows_count += len(rows)
     last = database.last(KEY.name)
@@ -91,21 +91,10 @@ def _summed(database: DatabaseFile, progress: Progress | None) -> SnapshotStatus
         hash=crc,
         revision=0 if last is None else main_of(last[0]),
         total_keys=rows_count,
-        living_keys=len(living),
+        living_keys=index.key_count,
         total_size_bytes=database.size_bytes,
         version=version.decode(errors="replace"),
     )
-
-
-def _follow(living: set[bytes], rows: list[Row]) -> None:
-    """Validate `rows`, which are in revision order, and update the set of live keys."""
-    for row, stored in rows:
-        check_row(row)
-        key = parse(stored).key
-        if is_tombstone(row):
-            living.discard(key)
-        elif key:  # the row that `restore --bump-revision` writes has no key
-            living.add(key)
 
 
 def _all_rows(

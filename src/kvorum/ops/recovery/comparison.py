@@ -15,8 +15,9 @@ from collections.abc import Iterator, Sequence
 from itertools import chain, takewhile
 from pathlib import Path
 
-from kvorum.datadir.hashkv import compact_revision, live_rows, newest_revision
+from kvorum.datadir.hashkv import compact_revision, newest_revision
 from kvorum.datadir.inputs import open_input
+from kvorum.datadir.key_index import live_rows
 from kvorum.mvcc.keyvalue import key_of
 from kvorum.mvcc.revision import first_row, main_of
 from kvorum.ops.checks import Checks

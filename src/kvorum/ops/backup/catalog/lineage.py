@@ -17,7 +17,7 @@ from functools import cached_property
 from itertools import chain, islice
 from typing import Final
 
-from kvorum.datadir.hashkv import live_rows
+from kvorum.datadir.key_index import live_rows
 from kvorum.mvcc.keyvalue import key_of, without_value
 from kvorum.mvcc.revision import TOMBSTONE_MARK, first_row, is_tombstone, main_of, row_key
 from kvorum.ops.backup.catalog.codec import ENCRYPTED
@@ -157,7 +157,7 @@ def _oldest_live_rows(snapshot: DatabaseFile, backup: Backup) -> list[bytes]:
     alive = sorted(row for row in oldest.values() if not is_tombstone(row))
     if len(alive) >= WITNESSES_MAX:
         return alive[:WITNESSES_MAX]
-    return list(islice(live_rows(snapshot, backup.revision), WITNESSES_MAX))
+    return live_rows(snapshot, backup.revision)[:WITNESSES_MAX]
 
 
 def stored_row(snapshot: DatabaseFile, row: bytes) -> bytes | None:
