@@ -38,7 +38,7 @@ def test_adoption_round_trip_keeps_users(version: str) -> None:
     stock = str(require_stock(version).etcd)
     with secured(f"stock{version}") as (server, _):
         server.terminate()
-        run_as(server, "kvorum", f"--emulated-version={version}", "--format-on-stop=etcd")
+        run_as(server, "kvorum", f"--emulated-version={version}")
         check_users(server)
         target = Target(server.target)
         target.auth("UserAdd", target.token("root"), name="new", password=PASSWORD)

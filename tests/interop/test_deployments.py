@@ -71,19 +71,15 @@ def test_member_serves_with_a_request_limit_above_the_largest_http2_window() -> 
         assert etcdctl(server, "put", "a", "1") == "OK\n"
 
 
-def test_wal_dir_that_is_a_link_stays_one_through_export_and_adoption(tmp_path: Path) -> None:
+def test_wal_dir_that_is_a_link_stays_one_when_stock_takes_a_turn(tmp_path: Path) -> None:
     disk, link = tmp_path / "disk", tmp_path / "wal"
     (disk / "lost+found").mkdir(parents=True)
     (disk / "lost+found" / "#12").write_text("kept")
     link.symlink_to(disk)
-    kinds = [
-        ("kvorum", ["--format-on-stop=etcd"]),
-        (str(require_stock("3.6").etcd), []),
-        ("kvorum", []),
-    ]
+    kinds = ["kvorum", str(require_stock("3.6").etcd), "kvorum"]
     peer_port = free_port()
-    for count, (kind, more) in enumerate(kinds, 1):
-        flags = [f"--wal-dir={link}", *more]
+    for count, kind in enumerate(kinds, 1):
+        flags = [f"--wal-dir={link}"]
         data_dir = tmp_path / "data"
         with start_server(
             kind, data_dir=data_dir, peer_port=peer_port, extra_flags=flags

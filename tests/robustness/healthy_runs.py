@@ -21,7 +21,6 @@ from tests.support.waiting import wait_until
 COMMANDS = ("migrate", "upgrade", "defrag", "member add", "member remove", "backup")
 REFUSALS = {
     ("migrate", "mixed_versions"): "the members run different versions",
-    ("migrate", "nearly_full"): "after the conversion, its database would take about",
     ("member add", "learner"): "is already joining",
 }
 RESTART = "--restart-command=echo restart $MEMBER"

@@ -20,7 +20,7 @@ import pytest
 
 from kvorum.storage.bbolt import is_bolt
 from tests.support.datadir.stock_directory import StockDirectory
-from tests.support.interop.adoption import Client, State, run_as, state_of
+from tests.support.interop.adoption import State, run_as, state_of
 from tests.support.servers import Server, server_environment, start_server, under_test_is_stock
 from tests.support.waiting import wait_until
 
@@ -132,39 +132,6 @@ def test_export_to_stock_survives_kill_9(stock_dir: Path, tmp_path: Path) -> Non
             run_as(server, "stock3.5")
             assert everything(state_of(server)) == expected
             server.kill9()
-    # How many come before the rename is the machine's pace; some must.
-    assert outcomes["ours"] >= max(1, KILLS // 10), outcomes
-
-
-@pytest.mark.extended
-def test_export_at_shutdown_survives_kill_9(stock_dir: Path, tmp_path: Path) -> None:
-    """What systemd does to a member whose stop takes too long."""
-    flags = ["--emulated-version=3.5", "--format-on-stop=etcd"]
-    outcomes = {"stock's": 0, "ours": 0}
-    with start_server(data_dir=copied(stock_dir, tmp_path), extra_flags=flags) as server:
-        expected = everything(state_of(server))
-        begun = time.monotonic()
-        server.terminate()
-        took_s = time.monotonic() - begun
-        for number in range(KILLS):
-            run_as(server, "kvorum", *flags)
-            assert everything(state_of(server)) == expected
-            with Client(server.target) as client:
-                client.put(b"acknowledged", b"%d" % number)
-            expected = everything(state_of(server))
-            assert server.process is not None
-            server.process.terminate()
-            time.sleep(took_s * 1.1 * number / KILLS)
-            server.kill9()
-            if is_stocks(server.data_dir):
-                outcomes["stock's"] += 1
-                run_as(server, "stock3.5")
-                assert everything(state_of(server)) == expected
-                server.kill9()
-            else:
-                outcomes["ours"] += 1
-        run_as(server, "kvorum", *flags)
-        assert everything(state_of(server)) == expected
     # How many come before the rename is the machine's pace; some must.
     assert outcomes["ours"] >= max(1, KILLS // 10), outcomes
 

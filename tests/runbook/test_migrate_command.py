@@ -2,6 +2,7 @@
 
 import json
 import os
+import shlex
 import signal
 import sysconfig
 from random import Random
@@ -13,14 +14,13 @@ from kvorum.auth.options import METHODS
 from kvorum.ops.command_line import flags_of, is_kvorum
 from kvorum.ops.upgrade.pod_watch import KUBEADM_WAIT_S
 from kvorum.ops.upgrade.process_lookup import find_process
-from kvorum.storage.bbolt import is_bolt
 from kvorum.tls.blocks import Block
 from kvorum.tls.pem import write_key
 from tests.runbook.kubelet import MIRROR_POD_S, Kubelet
 from tests.support.auth.key_files import key_of
 from tests.support.background import background_runs
 from tests.support.cluster import command_of, start_member
-from tests.support.commands import is_well
+from tests.support.commands import is_well, output_of
 from tests.support.interop.v2 import v2
 from tests.support.ops_cli import DONE, FAILED, REFUSED, WRONG_USE, answer_of, kvorum
 from tests.support.params import stock_versions
@@ -29,7 +29,7 @@ from tests.support.runbook.local_upgrade import local_cluster
 from tests.support.runbook.machine import start_machine
 from tests.support.runbook.writer import Writer
 from tests.support.seeds import seeds
-from tests.support.servers import server_command
+from tests.support.servers import free_port, server_command
 from tests.support.stock import ALONE_FLAGS, require_stock
 from tests.support.waiting import wait_until
 
@@ -45,10 +45,6 @@ def back_to(version):
 def processes(cluster):
     headers = [cluster.status(index).header for index in range(len(cluster.members))]
     return [find_process(one.cluster_id, one.member_id) for one in headers]
-
-
-def database_of(member):
-    return member.data_dir / "member" / "snap" / "db"
 
 
 @pytest.mark.parametrize(
@@ -116,22 +112,23 @@ def is_running(process):
         return False
 
 
-def test_migrate_rolls_back_member_that_fails_after_import(tmp_path):
-    program = tmp_path / "etcd"
-    python = server_command()[0]
+def test_migrate_rolls_back_member_that_fails_after_its_start(tmp_path):
+    program, hidden = tmp_path / "etcd", f"127.0.0.1:{free_port()}"
+    etcdctl = require_stock("3.5").etcdctl
     with local_cluster(["stock3.5"]) as cluster:
         (member,) = cluster.members
         program.write_text(
             '#!/bin/sh\n[ "$1" = --version ] && echo "Git SHA: kvorum" && exit\n'
-            f"{python} -m kvorum.cli.etcdutl migrate --format=kvorum --data-dir={member.data_dir}\n"
-            f"cp {database_of(member)} {tmp_path}/imported; exit 7\n"
+            f'{shlex.join(server_command())} "$@" --listen-client-urls=http://{hidden} &\n'
+            f"until {etcdctl} --endpoints={hidden} put by Kvorum; do :; done\n"
+            "kill -9 $!; wait; exit 7\n"
         )
         program.chmod(0o755)
         with Writer(cluster.endpoints) as writer:
             done = kvorum(*migrate(cluster, "--local", f"--binary={program}"))
         assert done.returncode == FAILED
         assert "exited with 7). It was rolled back" in done.stderr
-        assert (is_bolt(tmp_path / "imported"), is_bolt(database_of(member))) == (False, True)
+        assert output_of(at(cluster), "get", "by").split() == ["by", "Kvorum"]
         assert not writer.missing(member.target)
 
 
@@ -314,20 +311,18 @@ def test_migrate_resumed_while_the_kubelet_is_slow_keeps_the_new_pod(tmp_path):
 
 @pytest.mark.extended
 def test_migrate_with_short_wait_warns_and_still_completes_the_rollback(tmp_path):
-    """The kubelet starts the new Pod after the rollback, so the directory has to be exported."""
+    """The kubelet starts the new Pod only after the rollback has begun."""
     with local_cluster(["stock3.5"]) as cluster, background_runs(tmp_path) as begin:
-        kubelet, database = Kubelet(cluster, "stock3.5", tmp_path), database_of(cluster.members[0])
+        kubelet = Kubelet(cluster, "stock3.5", tmp_path)
         words = migrate(cluster, *kubelet.flags, "--image=kvorum", "--wait=30s")
         kubelet.stop_pod(run := begin(*words, env=kubelet.env))
         new = kubelet.container
         kubelet.delete_mirror_pod(run)
         assert run.wait_for_output("to run the old Pod again"), run.text
         kubelet.start_pod(new)
-        assert not is_bolt(database)
         kubelet.delete_mirror_pod(run, 2 * MIRROR_POD_S)
         assert run.process.poll() is None, run.text
         kubelet.stop_pod(run)
-        wait_until(lambda: is_bolt(database), lambda: run.text)
         kubelet.start_pod()
         assert run.process.wait(60) == FAILED
         for text in (
@@ -377,14 +372,3 @@ def test_migrate_round_trip_works_with_systemd_unit(tmp_path):
     }
     assert lines <= set(done.stdout.splitlines()), done.stdout
     assert "with ETCD_FORCE_NEW_CLUSTER in /var/env, a restart removes" in done.stdout
-
-
-def test_migrate_refuses_the_marker_of_etcd_backup_restore():
-    with local_cluster(["stock3.6"]) as cluster:
-        (cluster.folder / "safe_guard").write_text("default")
-        done = kvorum(*migrate(cluster, "--local"))
-        assert done.returncode == REFUSED
-        assert "etcd-backup-restore" in done.stderr
-        assert "--skip-check=sidecar" in done.stderr
-        assert is_bolt(database_of(cluster.members[0]))
-        answer_of(*migrate(cluster, "--local", "--dry-run", "--skip-check=sidecar"))

@@ -13,12 +13,14 @@ from kvorum.ops.upgrade.pod_watch import KUBEADM_WAIT_S
 from kvorum.ops.upgrade.turn import LEASE_ID
 from tests.runbook.kubelet import Kubelet
 from tests.support.background import background_runs
-from tests.support.cluster import Cluster, start_member
+from tests.support.cluster import Cluster
 from tests.support.commands import is_well, output_of
 from tests.support.crictl import Crictl, container, image
 from tests.support.ops_cli import DONE, FAILED, REFUSED, kvorum
 from tests.support.runbook.endpoints import at
 from tests.support.runbook.local_upgrade import local_cluster
+from tests.support.servers import start_server
+from tests.support.stock import require_stock
 from tests.support.waiting import wait_until
 
 NOT_CHECKED = 4
@@ -169,10 +171,12 @@ def test_upgrade_of_kvorum_checks_its_image_and_names_one_that_it_ignores(tmp_pa
         assert "without --image, which is not Kvorum's" in done.stderr + done.stdout
 
 
-def test_migrate_refuses_a_data_directory_of_rke2(tmp_path: Path) -> None:
-    with start_member("stock3.6", f"--data-dir={tmp_path}/server/db/etcd") as member:
+@pytest.mark.parametrize(("program", "code"), [("k3s", REFUSED), ("etcd", DONE)])
+def test_migrate_refuses_k3s_but_not_rke2(program: str, code: int, tmp_path: Path) -> None:
+    (tmp_path / program).symlink_to(require_stock("3.6").etcd)
+    with start_server(str(tmp_path / program), data_dir=tmp_path / "server/db/etcd") as member:
         done = kvorum("migrate", f"--endpoints={member.target}", "--dry-run")
-    assert (done.returncode, "RKE2 or k3s" in done.stderr) == (REFUSED, True), done.stderr
+    assert (done.returncode, "k3s process" in done.stderr) == (code, bool(code)), done.stderr
 
 
 SLOW_RENAME_ON_ONE_MACHINE = """

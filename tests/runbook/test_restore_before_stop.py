@@ -59,7 +59,7 @@ def test_restore_before_stop_serves_and_backs_up_the_restored_data(
     data, store, snapshot = tmp_path / "data", tmp_path / "store", tmp_path / "snapshot.db"
     store.mkdir()
     with (
-        start_server(data_dir=data, extra_flags=["--format-on-stop=etcd"]) as member,
+        start_server(data_dir=data) as member,
         Supervisor(member) as supervisor,
         Writer([member.client_url]) as writer,
         backup_service(str(store), f"--endpoints={member.client_url}", log=tmp_path / "log"),
@@ -89,7 +89,6 @@ def test_restore_before_stop_serves_and_backs_up_the_restored_data(
         wait_until(lambda: supervisor.exit_codes)
         assert stops or supervisor.exit_codes == [1]
         assert "it starts empty" in member.wait_log("the member has lost its files")
-        assert "exporting" not in member.log_text()
 
         member.wait_ready()
         writer.wait_written(3)

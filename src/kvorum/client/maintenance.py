@@ -13,7 +13,6 @@ from kvorum.client.calls.methods import (
     BUSIEST,
     DEFRAGMENT,
     DOWNGRADE,
-    EXPORT_ON_SHUTDOWN,
     HASH_KV,
     MOVE_LEADER,
     SNAPSHOT,
@@ -21,7 +20,7 @@ from kvorum.client.calls.methods import (
 )
 from kvorum.client.errors import ConnectionLostError
 from kvorum.errors import Code, StatusError
-from kvorum.proto.insight_pb2 import BusiestRequest, BusiestResponse, ExportOnShutdownRequest
+from kvorum.proto.insight_pb2 import BusiestRequest, BusiestResponse
 from kvorum.proto.rpc_pb2 import (
     NONE,
     AlarmRequest,
@@ -122,16 +121,6 @@ class Maintenance(Service):
         """
         request = BusiestRequest(milliseconds=round(seconds * 1000), prefix=prefix, limit=limit)
         return await self._call(BUSIEST, request, seconds + BUSIEST_S_MORE, endpoint)
-
-    async def export_on_shutdown(
-        self, endpoint: str | None = None, *, timeout_s: Timeout = DEFAULT
-    ) -> None:
-        """Make a Kvorum member convert its data directory to etcd's format on its next SIGTERM.
-
-        Raises:
-            StatusError: With code UNIMPLEMENTED, if the member is stock etcd.
-        """
-        await self._call(EXPORT_ON_SHUTDOWN, ExportOnShutdownRequest(), timeout_s, endpoint)
 
     async def move_leader(
         self, target_id: int, endpoint: str | None = None, *, timeout_s: Timeout = DEFAULT

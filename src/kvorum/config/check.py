@@ -12,7 +12,6 @@ from typing import TYPE_CHECKING
 
 from kvorum.auth.options import check_auth
 from kvorum.cluster.urls import escaped, parse_url, split_url
-from kvorum.config.options import STOP_FORMATS
 from kvorum.config.protection import check_protection
 from kvorum.config.tls import check_tls
 from kvorum.errors import ConfigError
@@ -94,7 +93,6 @@ def check(config: Config) -> None:
     _check_tls_files(config)
     check_protection(config)
     server_version(config.emulated_version)
-    _check_format_on_stop(config)
     check_bounds(config)
 
 
@@ -166,12 +164,6 @@ def _check_defragmenting(config: Config) -> None:
             read()
         except ConfigError as error:
             raise ConfigError(f"--{flag}: {error}") from None
-
-
-def _check_format_on_stop(config: Config) -> None:
-    if config.format_on_stop not in STOP_FORMATS:
-        known = ", ".join(STOP_FORMATS)
-        raise ConfigError(f'unknown --format-on-stop "{config.format_on_stop}" (known: {known})')
 
 
 def _check_sampling(rate: int) -> None:

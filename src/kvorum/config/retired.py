@@ -50,7 +50,11 @@ RETIRED: Final[Mapping[str, Flag]] = {
         _flag("debug", "false", Kind.BOOL, replaced_by="log-level"),
         _flag("log-output", "default", Kind.STRINGS, replaced_by="log-outputs"),
         _flag("log-package-levels", help="--log-level applies to all packages"),
-        _flag("experimental-backend-bbolt-freelist-type", "array", help="the database is LMDB"),
+        _flag(
+            "experimental-backend-bbolt-freelist-type",
+            "array",
+            help="Kvorum has one type of freelist",
+        ),
         _enables_v2("enable-v2", "false", Kind.BOOL, _MOVE),
         _enables_v2("experimental-enable-v2v3", "", Kind.STRING, _MOVE),
         _enables_v2(

@@ -171,12 +171,10 @@ class RollingOperation:
         text: str,
         act: Callable[[], Awaitable[object]],
         touched: int = 0,
-        announce: Callable[[], Awaitable[None]] | None = None,
     ) -> ClusterView:
         """Take a step, wait until the cluster is healthy, and return its verified status.
 
         `touched` is the ID of the member whose data the step rewrites or removes, if there is one.
-        `announce` runs after all reads and waits. If it fails, the step has not begun.
 
         Raises:
             OperationError: it is unhealthy or fails the verification. The journal then stays.
@@ -191,8 +189,6 @@ class RollingOperation:
                     before = await _retry(partial(with_keys, client, self._compared[0], before))
                     later = await self._take_later_baseline(view, before)
         view = await self.wait(f"before the step '{text}', the cluster has not become healthy")
-        if announce:
-            await announce()
         journal.record(view, before, client.endpoints)
         verdict = SAME
         with self.interruptible(text):

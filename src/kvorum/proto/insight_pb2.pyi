@@ -7,14 +7,6 @@ from typing import ClassVar as _ClassVar, Optional as _Optional, Union as _Union
 
 DESCRIPTOR: _descriptor.FileDescriptor
 
-class ExportOnShutdownRequest(_message.Message):
-    __slots__ = ()
-    def __init__(self) -> None: ...
-
-class ExportOnShutdownResponse(_message.Message):
-    __slots__ = ()
-    def __init__(self) -> None: ...
-
 class BusiestRequest(_message.Message):
     __slots__ = ("milliseconds", "prefix", "limit")
     MILLISECONDS_FIELD_NUMBER: _ClassVar[int]

@@ -123,7 +123,6 @@ SPECIAL: dict[str, Case] = {
         "--kvorum-defrag-rule: invalid rule 'x': unknown variable x; expected one of dbSize, "
         "dbSizeInUse, dbSizeFree, dbQuota, dbQuotaUsage",
     ),
-    "format-on-stop": Case("etcd", "etcd", "etcd", "x", _known("kvorum, etcd")),
     "v2-deprecation": Case(
         "write-only-skip-check",
         "write-only-skip-check",

@@ -153,7 +153,6 @@ def test_quota_defaults_to_2_gib_and_negative_disables_it() -> None:
             "LeaseCheckpoint",
         ),
         ({"emulated_version": "3.8"}, None),
-        ({"format_on_stop": "x"}, 'unknown --format-on-stop "x" (known: kvorum, etcd)'),
         ({"max_txn_ops": -1}, "--max-txn-ops must not be negative"),
         ({"backend_batch_interval_s": -0.5}, "--backend-batch-interval must not be negative"),
         ({"listen_client_urls": ("foo",)}, None),

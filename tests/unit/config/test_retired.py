@@ -82,20 +82,6 @@ def test_not_yet_variable_is_accepted_only_by_3_5() -> None:
 def test_version_in_the_file_overrides_the_flag(tmp_path: Path) -> None:
     path = tmp_path / "etcd.yml"
     path.write_text("emulated-version: 3.4\ndebug: true\n")
-    argv = [f"--config-file={path}", "--emulated-version=3.6", "--format-on-stop=etcd"]
+    argv = [f"--config-file={path}", "--emulated-version=3.6"]
     config = load(argv, {}, NO_LOG)
-    assert (config.version.short, config.log_level, config.format_on_stop) == (
-        "3.4",
-        "debug",
-        "etcd",
-    )
-
-
-@pytest.mark.parametrize(("key", "expected"), [("format-on-stop", "kvorum"), ("name", "etcd")])
-def test_format_on_stop_applies_with_config_file_unless_set_there(
-    key: str, expected: str, tmp_path: Path
-) -> None:
-    path = tmp_path / "etcd.yml"
-    path.write_text(f"{key}: kvorum\n")
-    config = load([f"--config-file={path}", "--format-on-stop=etcd"], {}, NO_LOG)
-    assert config.format_on_stop == expected
+    assert (config.version.short, config.log_level) == ("3.4", "debug")

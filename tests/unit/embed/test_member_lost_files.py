@@ -21,7 +21,6 @@ from kvorum.errors import KvorumError, StatusError
 from kvorum.logs.logger import Event, Logger
 from kvorum.pinned import FilesLostError
 from kvorum.server.maintenance import file_monitor
-from kvorum.storage.bbolt import is_bolt
 from tests.support.embed.clusters import cluster_of_three
 from tests.support.server.members import NEVER_S, put, put_many
 from tests.support.servers import http_request
@@ -99,7 +98,7 @@ async def saved_revision(member: Member, path: Path) -> int:
 
 async def test_moved_member_uses_only_its_own_files(data: Path, other: Path) -> None:
     moved = data.with_name("moved")
-    options = {"snapshot_count": 2, "max_wals": 1, "max_snapshots": 1, "format_on_stop": "etcd"}
+    options = {"snapshot_count": 2, "max_wals": 1, "max_snapshots": 1}
     async with member_at(data, **options) as member:
         server = member.server
         await put_many(server, 5)
@@ -120,7 +119,6 @@ async def test_moved_member_uses_only_its_own_files(data: Path, other: Path) -> 
         await async_wait_until(is_purged)
         expected = server.state.store.hash_kv(0)
     assert stamps(data) == before
-    assert not is_bolt(moved / DATABASE)
     assert not open_files_below(data.parent)
     async with member_at(moved) as member:
         assert member.server.state.store.hash_kv(0) == expected
@@ -134,7 +132,7 @@ async def test_member_without_its_files_touches_no_others(
 ) -> None:
     if not has_proc:
         monkeypatch.setattr(pinned, "DESCRIPTORS", os.devnull)
-    async with member_at(data, format_on_stop="etcd") as member:
+    async with member_at(data) as member:
         server = member.server
         await wait_idle(member)
         mistake(data, other)
@@ -167,7 +165,7 @@ async def test_lost_path_fails_the_member(tmp_path: Path, data: Path, pattern: s
     events: list[Event] = []
     (tmp_path / "wal").mkdir()
     (tmp_path / "link").symlink_to("wal")
-    options = {"wal_dir": tmp_path / "link", "format_on_stop": "etcd"}
+    options = {"wal_dir": tmp_path / "link"}
     async with member_at(data, Logger(events.append), **options) as member:
         await wait_idle(member)
         next(tmp_path.glob(pattern)).rename(tmp_path / "moved")
@@ -175,7 +173,6 @@ async def test_lost_path_fails_the_member(tmp_path: Path, data: Path, pattern: s
             await in_time(member.wait_failed(), TIMEOUT_S)
     messages = [event.message for event in events]
     assert messages.count("the member has lost its files") == 1
-    assert not any("export" in message for message in messages)
 
 
 @pytest.mark.usefixtures("fast_monitor")
@@ -211,7 +208,7 @@ async def test_lock_table_is_recognized_although_its_inode_number_changes(
             await (await member.server.snapshot_sources.open_for_client()).close()
 
 
-@pytest.mark.parametrize("directory", ["new", "stock's", "own"])
+@pytest.mark.parametrize("directory", ["new", "own"])
 async def test_refused_rename_names_the_file_system(
     data: Path, monkeypatch: pytest.MonkeyPatch, directory: str
 ) -> None:
@@ -221,7 +218,7 @@ async def test_refused_rename_names_the_file_system(
         replace(source, target)
 
     if directory != "new":
-        async with member_at(data, format_on_stop="etcd" if directory == "stock's" else "kvorum"):
+        async with member_at(data):
             pass
     monkeypatch.setattr(os, "replace", replace_as_on_smb)
     with pytest.raises((OSError, KvorumError), match=r"file system .* SMB"):
@@ -233,13 +230,12 @@ async def test_link_and_chdir_are_no_loss(
     tmp_path: Path, data: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.chdir(tmp_path)
-    async with member_at(Path("data"), format_on_stop="etcd") as member:
+    async with member_at(Path("data")) as member:
         await wait_idle(member)
         data.symlink_to(data.rename(tmp_path / "moved"))
         monkeypatch.chdir(data / "member")
         await member.server.maintenance.defragmenter.defragment()
         assert not await member.server.maintenance.file_monitor.check()
-    assert is_bolt(data / DATABASE)
 
 
 @pytest.mark.integration

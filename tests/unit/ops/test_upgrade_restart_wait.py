@@ -18,4 +18,4 @@ async def test_error_of_a_poll_ends_the_wait_even_if_a_client_would_retry_it() -
     restart = MemberRestart(SimpleNamespace(look=look), SimpleNamespace(label="m1"), None)
     async with asyncio.timeout(10):
         with pytest.raises(UnavailableError):
-            await restart._watch("etcd 3.6", None, None, wait_s=1)
+            await restart._wait_for("etcd 3.6", None, wait_s=1)

@@ -28,7 +28,7 @@ Usage:
 
   etcd --config-file FILE
     Start a server from a YAML configuration file. All other flags and environment variables
-    are then ignored, except --emulated-version and --format-on-stop.
+    are then ignored, except --emulated-version.
 
   etcd gateway
     Run a TCP proxy that forwards connections to the members of a cluster.

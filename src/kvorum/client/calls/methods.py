@@ -115,11 +115,6 @@ SNAPSHOT = Method(
 )
 
 BUSIEST = Method("/kvorum.Insight/Busiest", insight.BusiestRequest, insight.BusiestResponse)
-EXPORT_ON_SHUTDOWN = Method(
-    "/kvorum.Migration/ExportOnShutdown",
-    insight.ExportOnShutdownRequest,
-    insight.ExportOnShutdownResponse,
-)
 
 AUTHENTICATE = Method(
     "/etcdserverpb.Auth/Authenticate",

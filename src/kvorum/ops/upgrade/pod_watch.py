@@ -20,8 +20,6 @@ from kvorum.ops.upgrade.process_lookup import identities_with, identity_of, is_a
 
 KUBEADM_WAIT_S: Final = 300.0
 """How long `kubeadm upgrade` waits for a static Pod to be replaced."""
-BACK_OFF_S_MAX: Final = 300.0
-"""The kubelet's longest pause between two starts of a container."""
 
 STOPPING: Final = "the kubelet to stop the old Pod"
 STARTING: Final = (
@@ -54,13 +52,6 @@ def describe_pod(
     }
 
 
-def ignore_attempts(pod: dict[str, Any]) -> None:
-    """Make a `PodWatch` of `pod` ignore the starts so far, whose obstacle has been removed."""
-    if pod["containers"] is not None:
-        pod["containers"] += [found.id for found in runtime.list_containers(pod["container"]) or ()]
-    pod["processes"], pod["ignored"] = [], identities_with(pod["flags"])
-
-
 class PodWatch:
     """Follows one replacement of a Pod."""
 
@@ -74,7 +65,7 @@ class PodWatch:
         Raises:
             OperationError: the new Pod has failed.
         """
-        if is_alive(self._pod["process"]):  # it may be exporting its data directory
+        if is_alive(self._pod["process"]):
             return STOPPING
         containers = self._new_containers()
         if any(found.state == runtime.RUNNING for found in containers):
@@ -89,7 +80,7 @@ class PodWatch:
         if processes and not any(map(is_alive, processes)):
             raise OperationError("its process has exited")
         if not processes:
-            processes += {*identities_with(self._pod["flags"])} - {*self._pod.get("ignored", ())}
+            processes += identities_with(self._pod["flags"])
         return RUNNING if processes else STARTING
 
     def _new_containers(self) -> list[runtime.Container]:

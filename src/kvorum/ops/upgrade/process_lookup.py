@@ -29,14 +29,6 @@ ORIGINAL_COMMAND_LINE: Final = "kvorum-command-line"
 
 
 @dataclass(frozen=True, slots=True)
-class Directories:
-    """The directories of a local member, by paths that outlast its process."""
-
-    data_dir: Path
-    wal_dir: Path
-
-
-@dataclass(frozen=True, slots=True)
 class Process:
     """A running member. Every method may raise OSError."""
 
@@ -73,28 +65,6 @@ class Process:
     def resolve(self, path: str) -> Path:
         """Return a path that leads here to what `path` is for the process."""
         return self.directory / ("root" if path.startswith("/") else "cwd") / path.lstrip("/")
-
-    def directories(self) -> Directories | None:
-        """Return its directories; None if they have no path outside its container."""
-        for database, segment in zip(self.written("/snap/db"), self.written(".wal"), strict=False):
-            data_dir, wal_dir = map(self._outside, (database.parents[2], segment.parent))
-            if data_dir and wal_dir:
-                return Directories(data_dir, wal_dir)
-        return None
-
-    def _outside(self, path: Path) -> Path | None:
-        """Return the path that a directory below its `root` has outside its container."""
-        inside = Path("/", path.relative_to(self.directory / "root"))
-        candidates, own_mounts = [inside], read_mounts(Path("/proc/self"))
-        for device, root, point, _ in read_mounts(self.directory):
-            if inside.is_relative_to(point):
-                on_device = root / inside.relative_to(point)
-                candidates += [
-                    own_point / on_device.relative_to(own_root)
-                    for own_device, own_root, own_point, _ in own_mounts
-                    if own_device == device and on_device.is_relative_to(own_root)
-                ]
-        return next((one for one in candidates if os.path.exists(one) and one.samefile(path)), None)
 
     def has_wal_owned_by(self, user: int) -> bool:
         """Return whether it writes a WAL that `user` owns and that is not world-writable."""
@@ -163,7 +133,6 @@ def identities_with(flags: list[str]) -> list[str]:
 class Mount(NamedTuple):
     """A line of `mountinfo`."""
 
-    device: str
     root: Path
     """The path on the device."""
     point: Path
@@ -175,8 +144,8 @@ def read_mounts(directory: Path) -> list[Mount]:
     mounts = []
     for line in (directory / "mountinfo").read_bytes().splitlines():
         fields = [_unescape(field) for field in line.split(b" ")]
-        device, root, point = fields[2:5]
-        mounts.append(Mount(device, Path(root), Path(point), fields[fields.index("-", 6) + 1]))
+        root, point = fields[3:5]
+        mounts.append(Mount(Path(root), Path(point), fields[fields.index("-", 6) + 1]))
     return mounts
 
 

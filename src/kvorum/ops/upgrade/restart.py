@@ -12,22 +12,18 @@ from __future__ import annotations
 
 import asyncio
 import json
-from collections.abc import Awaitable, Callable
+from collections.abc import Callable
 from contextlib import suppress
 from dataclasses import dataclass
-from functools import partial
 from typing import Final, NoReturn, TypeVar
 
 from kvorum.errors import ConfigError, WireError
 from kvorum.ops.cluster_status import ClusterView, fetch_cluster_status
 from kvorum.ops.errors import OperationError
-from kvorum.ops.implementation import STOCK
 from kvorum.ops.journal import RestartEntry
 from kvorum.ops.polling import WaitTimeoutError, poll_until, race
-from kvorum.ops.quota import USAGE_MAX, disarm_nospace, read_quota, sizes_of
 from kvorum.ops.rolling import RollingOperation
-from kvorum.ops.upgrade.export import ATTEMPTS_MAX, Export
-from kvorum.ops.upgrade.pod_watch import BACK_OFF_S_MAX, KUBEADM_WAIT_S, ignore_attempts
+from kvorum.ops.upgrade.pod_watch import KUBEADM_WAIT_S
 from kvorum.ops.upgrade.process_lookup import find_process
 from kvorum.ops.upgrade.swaps import BinarySwap, resume_swap
 from kvorum.ops.upgrade.target import Target
@@ -38,10 +34,9 @@ T = TypeVar("T")
 Check = Callable[[], str | None]
 
 CHECK_INTERVAL_S: Final = 0.5
-QUOTA: Final = "quota"
-EXPORT_FIRST: Final = (
-    "Kvorum can start on this data directory. To start stock etcd, first run `etcdutl migrate"
-    " --data-dir=DIR --format=etcd`"
+EITHER_BINARY: Final = (
+    "Kvorum and stock etcd can both start on its data directory. If Kvorum 0.8.0 or older ran on it"
+    " last, stock etcd first needs `etcdutl migrate --data-dir=DIR --format=etcd`"
 )
 
 
@@ -64,7 +59,7 @@ class MemberRestart:
         swap = resume_swap(entry.swap, (journal.cluster_id, entry.id), log, local=local)
         return cls(rolling, entry, swap.with_pod_watch())
 
-    async def run(self, view: ClusterView, announce: Callable[[], Awaitable[None]]) -> ClusterView:
+    async def run(self, view: ClusterView) -> ClusterView:
         """Restart the member as a step, and return the verified status.
 
         Raises:
@@ -77,7 +72,7 @@ class MemberRestart:
                 self.swap.apply()
                 rolling.journal.save()  # the record now names the process that `apply` has started
                 await self._wait_command()
-                await self._check_size(view, await self._wait_for(entry.new, self.swap.check))
+                await self._wait_for(entry.new, self.swap.check)
             except (OperationError, OSError) as error:
                 if obstacle := await self._rollback_obstacle():
                     await self._give_up(error, obstacle)
@@ -86,10 +81,7 @@ class MemberRestart:
                     failures.append(error)
 
         rolling.journal.entries = [entry]
-        after = await rolling.step(view, f"restart {entry.label}", act, entry.id, announce)
-        if after.nospace_alarms and entry.new.implementation:  # a conversion may have caused it
-            await disarm_nospace(rolling.invocation, after, after.members, USAGE_MAX)
-            after = await self.status() or after
+        after = await rolling.step(view, f"restart {entry.label}", act, entry.id)
         if failures:
             raise OperationError(f"{failures[0]}. It was rolled back. {self._where_to_look()}")
         return after
@@ -137,22 +129,6 @@ class MemberRestart:
         if is_rolled_back and failure and is_wanted and self.swap.is_pod:
             raise OperationError(f"{failure}. It was rolled back. {self._where_to_look()}")
 
-    async def _check_size(self, before: ClusterView, after: ClusterView) -> None:
-        old, new = before.member(self.entry.id), after.member(self.entry.id)
-        if not (self.entry.new.implementation and old and old.status and new and new.status):
-            return
-        invocation = self.rolling.invocation
-        quota = await read_quota(invocation, new)
-        sizes, earlier = sizes_of(new.status, quota), old.status.dbSizeQuota or quota
-        if sizes.usage >= USAGE_MAX and sizes.usage > sizes_of(old.status, earlier).usage:
-            reason = (
-                f"after the conversion, the database of {new.label} takes {sizes.usage:.0%} of its"
-                " quota"
-            )
-            if QUOTA not in invocation.checks.skipped:
-                raise OperationError(f"{reason}; the member needs a larger --quota-backend-bytes")
-            invocation.checks.report_skipped(QUOTA, reason)
-
     async def _roll_back(self) -> bool:
         """Start the member as before. Return False if it has come back only with the target."""
         entry, swap, journal = self.entry, self.swap, self.rolling.journal
@@ -164,8 +140,6 @@ class MemberRestart:
         wait_s = self.rolling.wait_s
         if swap.is_pod:
             # A short --wait makes the rollback begin sooner, but must not cut it short.
-            # The export runs during this wait, and stock etcd does not start without it. So wait
-            # as long as the kubelet may take to act.
             wait_s = max(wait_s, KUBEADM_WAIT_S)
             self._report(f"  waiting up to {wait_s:g} s for the kubelet to run the old Pod again")
         try:
@@ -238,7 +212,7 @@ class MemberRestart:
 
     def _advice(self) -> str:
         if self.entry.new.implementation:
-            return EXPORT_FIRST
+            return EITHER_BINARY
         return (
             "You can restart it with the old binary, unless every member has already run the new"
             " one"
@@ -270,45 +244,10 @@ class MemberRestart:
 
         await poll_until(look, self.rolling.wait_s, "--restart-command has not ended")
 
-    async def _wait_for(
-        self, target: Target, check: Check | None, wait_s: float = 0
-    ) -> ClusterView:
-        """Return the cluster once it is healthy, and the member runs `target`.
+    async def _wait_for(self, target: Target, check: Check | None, wait_s: float = 0) -> None:
+        """Wait until the cluster is healthy, and the member runs `target`.
 
-        If stock etcd needs an export first, this makes it. That does not count toward the timeout.
-        """
-        swap, wait_s = self.swap, wait_s or self.rolling.wait_s
-        export = swap.export if target.implementation == STOCK else None
-        extra_s: float = export.duration_s_max() if export else 0
-        for _ in range(ATTEMPTS_MAX):
-            if view := await self._watch(target, check, export, wait_s + extra_s):
-                return view
-            assert export is not None
-            assert swap.roll_back is not None
-            self._report(
-                f"  {self.entry.label} has stopped without an export to stock etcd's format;"
-                f" exporting {export.directories.data_dir}"
-            )
-            await _in_thread(partial(export.run, target.version))
-            if swap.is_pod:  # the kubelet starts it again, after a back-off
-                ignore_attempts(swap.record["pod"])
-                extra_s = BACK_OFF_S_MAX
-            elif self.entry.is_restarting:
-                (swap.roll_forward or swap.apply)()
-            else:
-                swap.roll_back()
-            self.rolling.journal.save()
-        raise OperationError(
-            f"something keeps starting Kvorum on the data of {self.entry.label}, which undoes the"
-            " export for stock etcd. Make the member's supervisor start stock etcd instead"
-        )
-
-    async def _watch(
-        self, target: Target, check: Check | None, export: Export | None, wait_s: float
-    ) -> ClusterView | None:
-        """Return the healthy cluster in which the member runs `target`; None if `export` is due.
-
-        It also returns a healthy cluster without that member, for the verification to report.
+        A healthy cluster without that member also ends the wait, for the verification to report.
         Meanwhile `check` may raise OperationError, or return what is being waited for. It runs
         beside the polls, each of which takes a timeout while the member is down.
         """
@@ -326,23 +265,19 @@ class MemberRestart:
                 )
             return await self.rolling.look()  # the first may still have shown the old process
 
-        async def needs_export() -> bool:
-            return export is not None and await _in_thread(export.is_due)
-
         async def keep_checking() -> None:
             nonlocal awaited
-            while not await needs_export():
+            while True:
                 try:
                     stage = await _in_thread(check) if check else None
                     if stage and stage != awaited:
                         awaited = stage
                         self._report(f"  waiting for {awaited}")
                 except OperationError as error:
-                    if not await needs_export():  # which would explain the failure
-                        raise OperationError(f"{failure} ({error})") from None
+                    raise OperationError(f"{failure} ({error})") from None
                 await asyncio.sleep(CHECK_INTERVAL_S)
 
-        return await race(poll_until(look, wait_s, failure), keep_checking())
+        await race(poll_until(look, wait_s or self.rolling.wait_s, failure), keep_checking())
 
 
 async def _in_thread(call: Callable[[], T]) -> T:

@@ -20,13 +20,11 @@ from typing import Any, Final
 
 from kvorum.children import python_command
 from kvorum.durable import replace_file
-from kvorum.ops.command_line import is_kvorum
 from kvorum.ops.errors import OperationError
 from kvorum.ops.upgrade import reexec
-from kvorum.ops.upgrade.export import Export
 from kvorum.ops.upgrade.image import NewImage
 from kvorum.ops.upgrade.pod_watch import PodWatch
-from kvorum.ops.upgrade.process_lookup import Directories, find_process, identity_of, is_alive
+from kvorum.ops.upgrade.process_lookup import find_process, identity_of, is_alive
 from kvorum.ops.upgrade.reexec import PIDFD_OPEN, system_call
 
 COMMAND_S_MAX: Final = 60.0
@@ -68,18 +66,6 @@ class BinarySwap:
         if self.check or not self.is_pod:
             return self
         return replace(self, check=PodWatch(self.record["pod"]).check)
-
-    def record_export(self, export: Export) -> None:
-        """Have the data directory exported whenever stock etcd is to start on Kvorum's."""
-        self.record["export"] = [str(export.directories.data_dir), str(export.directories.wal_dir)]
-        self.record["replaced"] = export.process
-
-    @property
-    def export(self) -> Export | None:
-        if "export" not in self.record:
-            return None
-        directories = Directories(*map(Path, self.record["export"]))
-        return Export(directories, self.record.get("replaced", ""))  # 0.4.0 did not record that
 
 
 def manual_swap() -> BinarySwap:
@@ -213,14 +199,7 @@ def _resume_process(record: Record, ids: tuple[int, int], log: Path) -> BinarySw
     roll_back = partial(restart, record["old"])
     roll_forward = partial(restart, record["new"]) if "new" in record else None  # since 0.5.0
 
-    def apply() -> None:
-        # Stock's exit is no failure if the interrupted run has made the export only afterwards.
-        is_way_back = "export" in record and is_kvorum(record["old"])
-        has_exited = "process" in record and not _is_alive(record)
-        if roll_forward and is_way_back and has_exited and not find_process(*ids):
-            roll_forward()
-
-    return BinarySwap("", apply, roll_back, check, roll_forward, record=record)
+    return BinarySwap("", lambda: None, roll_back, check, roll_forward, record=record)
 
 
 def _is_alive(record: Record) -> bool:

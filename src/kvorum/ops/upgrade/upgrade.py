@@ -17,9 +17,7 @@ from kvorum.ops.upgrade.preflight import (
     next_version,
 )
 from kvorum.ops.upgrade.process_lookup import Process, find_process
-from kvorum.ops.upgrade.restart_safety import Need
 from kvorum.ops.upgrade.rollout import Rollout
-from kvorum.ops.upgrade.swaps import BinarySwap
 from kvorum.ops.upgrade.target import Target
 from kvorum.proto.versions import Version, parse_version
 
@@ -60,16 +58,14 @@ class Upgrade(Rollout):
         return Target(next_version(view))
 
     async def check(
-        self, view: ClusterView, target: Target, pending: Sequence[MemberView], needs: list[Need]
+        self, view: ClusterView, target: Target, pending: Sequence[MemberView]
     ) -> list[PreflightFinding]:
         if not (pending or view.find_problems()):
             return []
         return await upgrade_findings(self.invocation, view, target.version, self.check_release)
 
-    async def prepare(
-        self, view: ClusterView, target: Target, member: MemberView, swap: BinarySwap | None
-    ) -> tuple[BinarySwap | None, str]:
+    async def hint(self, target: Target, member: MemberView) -> str:
         if not is_kvorum((await self.invocation.probe(member)).command_line):
-            return swap, ""
+            return ""
         flag = f"--emulated-version={target.version.short}"
-        return swap, f"it is a Kvorum member: restart the same binary with {flag}"
+        return f"it is a Kvorum member: restart the same binary with {flag}"

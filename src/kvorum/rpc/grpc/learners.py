@@ -1,4 +1,4 @@
-"""Restricts a learner to Status, serializable Range, Snapshot and Kvorum's ExportOnShutdown.
+"""Restricts a learner to Status, serializable Range and Snapshot.
 
 A learner may lag far behind, so clients are better served by a voting member. The guard is removed
 after promotion, and then costs nothing.
@@ -12,7 +12,6 @@ from collections.abc import Callable
 from typing import Any, Final
 
 from kvorum.errors import NotSupportedForLearnerError, OldLearnerError, WireError
-from kvorum.proto.insight_pb2 import ExportOnShutdownRequest
 from kvorum.proto.rpc_pb2 import RangeRequest, StatusRequest
 from kvorum.proto.versions import Version
 from kvorum.rpc.grpc.calls import Call, CallHandler, StreamMethod, UnaryMethod
@@ -67,7 +66,7 @@ class LearnerGuard:
 def _is_served_by_learner(request: Any) -> bool:
     if isinstance(request, RangeRequest):
         return request.serializable
-    return isinstance(request, StatusRequest | ExportOnShutdownRequest)
+    return isinstance(request, StatusRequest)
 
 
 def _noop() -> None:

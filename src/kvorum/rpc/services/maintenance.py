@@ -5,7 +5,6 @@ from __future__ import annotations
 from typing import Protocol
 
 from kvorum.logs.logger import Logger
-from kvorum.proto.insight_pb2 import ExportOnShutdownRequest
 from kvorum.proto.rpc_pb2 import (
     AlarmRequest,
     DefragmentRequest,
@@ -63,16 +62,11 @@ def methods(server: MaintenanceBackend) -> UnaryMethods:
         response = HashResponse(hash=await server.hash_database())
         return server.header() + response.SerializeToString()
 
-    def export_on_shutdown(_: ExportOnShutdownRequest, __: bytes) -> bytes:
-        server.export_on_shutdown()
-        return b""
-
     async def downgrade(request: DowngradeRequest, _: bytes) -> bytes:
         version = await server.downgrade(request)
         return server.header() + DowngradeResponse(version=version).SerializeToString()
 
     return {
-        "/kvorum.Migration/ExportOnShutdown": (ExportOnShutdownRequest, export_on_shutdown),
         "/etcdserverpb.Maintenance/Alarm": (AlarmRequest, alarm),
         "/etcdserverpb.Maintenance/Defragment": (DefragmentRequest, defragment),
         "/etcdserverpb.Maintenance/Hash": (HashRequest, hash_database),

@@ -8,7 +8,6 @@ from typing import Any, Final
 
 from kvorum.errors import (
     Code,
-    ConfigError,
     NoLeaderError,
     RequestTimeoutError,
     StatusError,
@@ -47,14 +46,6 @@ class MaintenanceApi:
         self._maintenance = parts.maintenance
         self._snapshots = parts.snapshots
         self._log = parts.log
-
-    def export_on_shutdown(self) -> None:
-        try:
-            self._state.v2.check()
-        except ConfigError as error:
-            raise StatusError(Code.FAILED_PRECONDITION, str(error)) from None
-        self._maintenance.exports_on_shutdown = True
-        self._log.info("the data directory will be exported to stock etcd's format at shutdown")
 
     # Alarms.
 

@@ -83,6 +83,7 @@ class MetricsCollector:
             **labelled,
             "kvorum_server_compiled": int(IS_COMPILED),
             "kvorum_server_force_new_cluster": int(options.force_new_cluster),
+            "kvorum_server_v2_data_seen": int(self._state.v2.has_marker),
             "etcd_server_quota_backend_bytes": options.quota_bytes,
             "etcd_debugging_auth_revision": self._state.auth.revision,
             "kvorum_auth_strict_denials_total": self._state.strict_denials_count,

@@ -306,5 +306,4 @@ POLICY: Final[Mapping[str, Rule]] = {
     "/grpc.health.v1.Health/List": _ANYONE,
     "/grpc.health.v1.Health/Watch": _ANYONE,
     "/kvorum.Insight/Busiest": _MAINTENANCE_READ,
-    "/kvorum.Migration/ExportOnShutdown": _MAINTENANCE,
 }

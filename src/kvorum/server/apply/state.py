@@ -71,12 +71,6 @@ class State:
         guarded: runs a callback and treats its errors as fatal.
     """
 
-    unfinished_downgrade: Version | None = None
-    """The target of a downgrade that a stock member has ended. Not persisted.
-
-    A 3.5 leader does so once the cluster version is down, while newer members still run.
-    """
-
     def __init__(
         self,
         options: ServerOptions,
@@ -329,16 +323,6 @@ class State:
             self._log.info("storing new hash", hash=value, **hashed)
 
     # The cluster version.
-
-    @property
-    def export_target(self) -> Version | None:
-        """The version for which a downgrade wants this member's data directory, if any."""
-        if not self.has_joined():
-            return None
-        target = self.unfinished_downgrade
-        if target is not None and self.cluster.version == target < self._options.version.cluster:
-            return target
-        return self.cluster.downgrade_target
 
     def check_not_downgraded(self) -> None:
         """Raise DowngradeError if this member is too old for its cluster."""

@@ -2,9 +2,9 @@
 
 Kvorum does not replicate the v2 keyspace, so its Raft snapshots lack it, and a stock member that
 installs one loses its v2 keys. A member that sees v2 data in an entry or a snapshot therefore
-writes a marker file, before the entry counts as applied. With the marker it refuses to start, to
-send snapshots and to be exported. A running member keeps serving: one v2 write to a stock member
-must not cost the cluster its quorum.
+writes a marker file, before the entry counts as applied. With the marker it refuses to start and
+to send snapshots, and `kvorum migrate` does not give its directory to stock. A running member keeps
+serving: one v2 write to a stock member must not cost the cluster its quorum.
 """
 
 from __future__ import annotations
@@ -29,6 +29,10 @@ class V2Guard:
         self._has_data = False
         if self._may_drop:
             (self._snap_dir / MARKER).unlink(missing_ok=True)
+
+    @property
+    def has_marker(self) -> bool:
+        return self._has_data and not self._may_drop
 
     def check(self) -> None:
         """Raise ConfigError if the cluster holds v2 data that this member would drop."""

@@ -251,10 +251,6 @@ class MaintenanceServer(Protocol):
         """Defragment the database online: requests are still served."""
         ...
 
-    def export_on_shutdown(self) -> None:
-        """Leave the data directory in stock etcd's format at the next graceful stop."""
-        ...
-
     async def hash_database(self) -> int:
         """Hash all buckets, except rows that may differ between consistent members."""
         ...

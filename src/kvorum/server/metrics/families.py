@@ -35,6 +35,7 @@ SERVER: tuple[Family, ...] = (
     ),
     gauge("kvorum_server_compiled", "1 in the compiled build, 0 in pure Python."),
     gauge("kvorum_server_force_new_cluster", "1 if it runs with --force-new-cluster, else 0."),
+    gauge("kvorum_server_v2_data_seen", "1 if the cluster has v2 data that it lacks, else 0."),
     gauge("etcd_server_id", "Always 1; the label is the member ID in hex.", "server_id"),
     gauge(
         "etcd_server_feature_enabled", "1 if the feature gate is enabled, else 0.", "name", "stage"

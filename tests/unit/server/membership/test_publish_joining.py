@@ -115,7 +115,6 @@ async def test_joiner_decides_nothing_before_its_addition(
                 await joiner.restart()
                 await joiner.commit([b""])
             assert joiner.forms() == []
-            assert joiner.server.state.export_target is None
         await joiner.commit([ADDITION])
         await joiner.commit_proposal(0)
         await joiner.cluster._starts[JOINER.id]

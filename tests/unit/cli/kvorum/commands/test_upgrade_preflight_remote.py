@@ -18,6 +18,7 @@ OPEN = "--listen-client-urls=http://10.0.0.1:2379 --client-cert-auth"
     "case",
     [
         (f"{ETCD} --leave-format=etcd", "-leave-format"),
+        (f"{ETCD} --format-on-stop=etcd", "-format-on-stop"),
         (f"{ETCD} --config-file=/etc/etcd.yml --frontend-workers 2", "-frontend-workers"),
         (f"{ETCD} {OPEN}", "--client-cert-auth has no effect"),
         (f"{ETCD} --config-file=/etc/etcd.yml --client-cert-auth", ""),

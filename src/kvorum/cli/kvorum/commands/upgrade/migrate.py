@@ -14,8 +14,7 @@ from kvorum.cli.shared.cobra import Context, command, flag
 from kvorum.cli.shared.pflag import STRING
 from kvorum.ops.implementation import KVORUM, NAMES
 from kvorum.ops.unpatched_members import RBAC
-from kvorum.ops.upgrade.migration import SIDECAR, Migration
-from kvorum.ops.upgrade.restart import QUOTA
+from kvorum.ops.upgrade.migration import Migration
 
 
 @command(
@@ -23,12 +22,9 @@ from kvorum.ops.upgrade.restart import QUOTA
     "",
     "Migrate a running cluster from stock etcd to Kvorum or back, one member at a time",
     """\
-The cluster keeps its version and its data. The command checks flags, certificates, v2 data, the
-quota and disk space, takes a backup, and then replaces the binary of each member, the leader last.
-After each, every member must be healthy, and still have the data from before.
-
-Kvorum's member/snap/db is not a bbolt file. First turn off any program that validates or repairs
-the data directory: etcd-backup-restore would delete it.
+The cluster keeps its version and its data. The command checks flags, certificates and v2 data,
+takes a backup, and then restarts each member with the other binary, the leader last. After each,
+every member must be healthy, and still have the data from before.
 
 --local restarts the processes, systemd units and static Pods of this machine, rolls a member back
 if it fails, and names the machines on which to go on. --restart-command runs a shell command
@@ -53,7 +49,7 @@ see to a member that the interrupted run has left down.
 )
 @connection_flags
 @dry_run_flag
-@skip_check_flag(*rolling.CHECKS, QUOTA, RBAC, SIDECAR)
+@skip_check_flag(*rolling.CHECKS, RBAC)
 @flag("to", STRING, KVORUM, "the implementation to migrate to: kvorum, etcd", choices=tuple(NAMES))
 @rolling.rolling_flags
 def migrate(call: Context) -> None:
