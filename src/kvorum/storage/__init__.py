@@ -1,4 +1,4 @@
-"""The backend: buckets of rows in LMDB, with batched commits.
+"""The backend: buckets of rows in a bbolt file, with batched commits.
 
 Start at `Backend`. `buckets` has the bucket names and key encodings.
 """

@@ -3,10 +3,11 @@
 from __future__ import annotations
 
 from bisect import bisect_left
+from collections.abc import Callable
 from itertools import islice
 from typing import Final
 
-from kvorum.storage.buckets import TABLES
+from kvorum.storage.buckets import BUCKETS
 
 # The new value of each key; None if it was deleted.
 Rows = dict[bytes, bytes | None]
@@ -19,19 +20,19 @@ class Batch:
     `sorted_keys` relies on.
     """
 
-    __slots__ = ("_sorted_keys", "damage", "packs", "rows")
+    __slots__ = ("_sorted_keys", "preludes", "rows", "stamp")
 
     def __init__(self) -> None:
-        self.rows: list[Rows] = [{} for _ in TABLES]
-        self._sorted_keys: list[list[bytes]] = [[] for _ in TABLES]
-        self.packs = True
-        """Whether its deletes leave their pages well filled; see `packing`."""
-        self.damage = ""
-        """What its packing found wrong with the file. The committer sets it."""
+        self.rows: list[Rows] = [{} for _ in BUCKETS]
+        self._sorted_keys: list[list[bytes]] = [[] for _ in BUCKETS]
+        self.stamp: bytes | None = None
+        """The file's new stamp, if it changes."""
+        self.preludes: list[Callable[[], None]] = []
+        """What the committer must do before it writes the batch."""
 
     def __len__(self) -> int:
-        """Return the number of changed rows."""
-        return sum(map(len, self.rows))
+        """Return the number of changes."""
+        return sum(map(len, self.rows)) + len(self.preludes) + (self.stamp is not None)
 
     def keys_between(self, index: int, start: bytes, stop: bytes | None, limit: int) -> list[bytes]:
         """Return the first `limit` changed keys of bucket `index` in `[start, stop)`, sorted."""

@@ -55,17 +55,6 @@ BUCKETS: Final = (
 assert [bucket.index for bucket in BUCKETS] == list(range(len(BUCKETS)))
 assert [bucket.name for bucket in BUCKETS] == sorted(bucket.name for bucket in BUCKETS)
 
-MARKS: Final = Bucket(len(BUCKETS), b"kvorum.marks")
-"""Kvorum only: the marks of the saved indexes that belong to this database (`mvcc.saved_index`),
-and below `LOGOUT_PREFIX` the invalidated JWTs (`auth.logouts`).
-
-No hash covers it, and conversions to bbolt omit it.
-"""
-LOGOUT_PREFIX: Final = b"jwt-logout/"
-
-TABLES: Final = (*BUCKETS, MARKS)
-"""All tables of the LMDB file."""
-
 # Keys of `meta`.
 CONSISTENT_INDEX: Final = b"consistent_index"  # u64
 TERM: Final = b"term"  # u64

@@ -37,7 +37,6 @@ class Refusal(list[Rows]):
 
 
 def _describe_free_space(path: Path) -> str:
-    """Describe the free disk space, since LMDB may report a full disk as an I/O error."""
     try:
         return f"the disk has {format_size(shutil.disk_usage(path.parent).free)} left"
     except OSError as error:

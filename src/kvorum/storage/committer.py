@@ -32,7 +32,7 @@ class CommitMetrics:
         self.writes_s = Histogram(SECONDS)
         """The phase that writes and fsyncs pages."""
         self.rebalances_s = Histogram(SECONDS)
-        """Always empty: LMDB merges pages while rows are put."""
+        """Always empty: pages are merged while rows are put."""
 
 
 class Committer:

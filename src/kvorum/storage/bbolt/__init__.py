@@ -1,4 +1,4 @@
-"""bbolt, stock etcd's database format: a validating reader, a bulk writer, and an engine.
+"""bbolt, etcd's database format: a validating reader, a bulk writer, and an engine.
 
 `format` has the structures, `pages` reads page runs, `tree` walks a bucket, `file` is the public
 reader, `check` verifies a file, and `layout` writes one. `engine` changes one in place, with

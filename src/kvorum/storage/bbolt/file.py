@@ -15,7 +15,7 @@ from kvorum.storage.bbolt.check import check_file
 from kvorum.storage.bbolt.format import (
     BUCKET_FLAG,
     HEADER_BYTES,
-    META_BYTES,
+    STAMPED_META_BYTES,
     Meta,
     has_magic,
     is_page_size,
@@ -55,9 +55,10 @@ class BoltFile:
     kind: Final[Literal["lmdb", "bbolt"]] = "bbolt"
 
     def __init__(self, path: Path, fd: int, metas: list[Meta | str]) -> None:
-        """Use `BoltFile.open`."""
+        """Read the newest of `metas` through `fd`, which `close` closes. See `BoltFile.open`."""
         self.path, self._fd = path, fd
         self.meta = newest_meta(path, metas)
+        self.stamp = self.meta.stamp
         self.size_bytes = self.meta.high_water * self.meta.page_size
         check_meta(path, fd, self.meta)
         self._pages = Pages(path, fd, self.meta)
@@ -215,7 +216,7 @@ def _read_meta(path: Path, fd: int, page_at: int) -> Meta | str:
 
 
 def _read_at_meta(path: Path, fd: int, page_at: int) -> bytes:
-    return read_at(path, fd, page_at + HEADER_BYTES, META_BYTES)
+    return read_at(path, fd, page_at + HEADER_BYTES, STAMPED_META_BYTES)
 
 
 def newest_meta(path: Path, metas: list[Meta | str]) -> Meta:

@@ -8,7 +8,7 @@ pages (a *run*).
     branch   pos u32, key size u32, child page id u64
     leaf     flags u32 (1: a bucket), pos u32, key size u32, value size u32
     bucket   (a leaf's value) root page id u64, sequence u64; root 0: a leaf page follows inline
-    meta     see `Meta`
+    meta     see `Meta`; then "kvorum", size u8, the stamp in 32 bytes, CRC-32 of meta and stamp
 
 `pos` is relative to its own element.
 
@@ -20,6 +20,7 @@ from __future__ import annotations
 from dataclasses import dataclass
 from struct import Struct
 from typing import Final
+from zlib import crc32
 
 MAGIC: Final = 0xED0CDAED
 VERSION: Final = 2
@@ -66,12 +67,17 @@ BUCKET_BYTES: Final = 16
 META_BYTES: Final = 64
 _CHECKSUM_BYTES: Final = 8
 
+STAMP_BYTES_MAX: Final = 32
+_STAMP_MAGIC: Final = b"kvorum"
+_STAMP = Struct(f"<{len(_STAMP_MAGIC)}s{1 + STAMP_BYTES_MAX}pI")
+STAMPED_META_BYTES: Final = META_BYTES + _STAMP.size
+
 assert PAGE_HEADER.size == HEADER_BYTES
 assert BRANCH_ELEMENT.size == LEAF_ELEMENT.size == ELEMENT_BYTES
 assert BUCKET_HEADER.size == BUCKET_BYTES
 assert _META.size == META_BYTES
 # The smallest page has room for its header, a meta, and more than one element.
-assert PAGE_BYTES_MIN >= 4 * (HEADER_BYTES + META_BYTES)
+assert PAGE_BYTES_MIN >= 4 * (HEADER_BYTES + STAMPED_META_BYTES)
 
 _FNV_OFFSET: Final = 0xCBF2_9CE4_8422_2325
 _FNV_PRIME: Final = 0x100_0000_01B3
@@ -115,14 +121,32 @@ class Meta:
     txid: int
     sequence: int = 0
     flags: int = 0
+    stamp: bytes | None = None
+    """What a member has noted with this commit. None if another program wrote it.
+
+    It is in bytes of the page's first sector that bbolt ignores, and zeroes with its next commit.
+    """
 
     def pack(self) -> bytes:
-        """Encode the 64 bytes, with their checksum."""
+        """Encode the 64 bytes with their checksum, and the stamp."""
         body = _META.pack(
             MAGIC, VERSION, self.page_size, self.flags, self.root, self.sequence,
             self.freelist, self.high_water, self.txid, 0,
         )[:-_CHECKSUM_BYTES]  # fmt: skip
-        return body + fnv1a_64(body).to_bytes(_CHECKSUM_BYTES, "little")
+        body += fnv1a_64(body).to_bytes(_CHECKSUM_BYTES, "little")
+        return body if self.stamp is None else _stamped(body, self.stamp)
+
+
+def _stamped(meta: bytes, stamp: bytes) -> bytes:
+    assert len(stamp) <= STAMP_BYTES_MAX, len(stamp)
+    return meta + _STAMP.pack(_STAMP_MAGIC, stamp, crc32(meta + stamp))
+
+
+def _stamp_of(data: bytes) -> bytes | None:
+    if len(data) < STAMPED_META_BYTES:
+        return None
+    stamp: bytes = _STAMP.unpack_from(data, META_BYTES)[1]
+    return stamp if data.startswith(_stamped(data[:META_BYTES], stamp)) else None
 
 
 def has_magic(data: bytes) -> bool:
@@ -148,5 +172,5 @@ def unpack_meta(data: bytes) -> Meta | str:
         return f"its page size of {page_size} is not a power of two from 1024 to 65536"
     return Meta(
         page_size=page_size, root=root, freelist=freelist, high_water=high_water, txid=txid,
-        sequence=sequence, flags=flags,
+        sequence=sequence, flags=flags, stamp=_stamp_of(data),
     )  # fmt: skip

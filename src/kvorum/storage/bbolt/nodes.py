@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import struct
 from bisect import bisect_right
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Generator, Iterator
 from typing import Final, TypeAlias, final
 
 from kvorum.storage.bbolt.format import (
@@ -21,6 +21,7 @@ from kvorum.storage.bbolt.format import (
 )
 from kvorum.storage.bbolt.pages import (
     BadPage,
+    Page,
     Pages,
     Row,
     branch_children,
@@ -31,6 +32,8 @@ from kvorum.storage.bbolt.tree import DEPTH_MAX
 
 NO_PAGE: Final = 0
 """As a root: the bucket is empty. As the page of a branch: it has not been written yet."""
+STEP_BYTES: Final = 1 << 19
+"""Validating leaves of this size takes up to 2 ms."""
 
 
 @final
@@ -55,7 +58,7 @@ def page_of(node: Node) -> int:
 
 
 class TreeLoader:
-    """Reads a whole tree, and validates every page of it.
+    """Reads a whole tree in steps, and validates every page of it.
 
     Args:
         pages: the file.
@@ -75,28 +78,47 @@ class TreeLoader:
         self._pages, self._claim, self._on_rows = pages, claim, on_rows
         self._element_flag = element_flag
         self._leaf_depth = -1
+        self._step_bytes = 0
 
-    def load(
-        self, page_id: int, low: bytes = b"", high: bytes | None = None, depth: int = 0
-    ) -> Node:
-        """Return the node at `page_id`, whose keys must be in `[low, high)`. Raises BadPage."""
-        kind, page = self._pages.read(page_id)
-        self._claim(page_id, page[4])
-        if kind != BRANCH:
-            if self._leaf_depth not in {-1, depth}:
-                raise BadPage(page_id, f"a leaf at depth {depth}, others at {self._leaf_depth}")
-            self._leaf_depth = depth
-            if rows := leaf_rows(page_id, page, self._element_flag):
-                check_range(page_id, "leaf", rows[0][0], rows[-1][0], low, high)
-                self._on_rows(rows)
-            return page_id
-        if depth >= DEPTH_MAX:
-            raise BadPage(page_id, f"more than {DEPTH_MAX} levels of branches")
-        keys, page_ids = branch_children(page_id, page)
-        check_range(page_id, "branch", keys[0], keys[-1], low, high)
-        bounds = zip(page_ids, keys, [*keys[1:], high], strict=True)
-        children = [self.load(child, first, end, depth + 1) for child, first, end in bounds]
-        return Branch(keys, children, page_id, page[4])
+    def load(self, root: int) -> Generator[None, None, Node]:
+        """Return the tree at page `root`. Raises BadPage."""
+        nodes = yield from self._load([root], [b""], None, 0)
+        return nodes[0]
+
+    def _load(
+        self, page_ids: list[int], lows: list[bytes], end: bytes | None, depth: int
+    ) -> Generator[None, None, list[Node]]:
+        """Return sibling nodes. The keys of each are from its `low` up to the next, or `end`."""
+        nodes: list[Node] = []
+        for place, page_id in enumerate(page_ids):
+            low, high = lows[place], lows[place + 1] if place + 1 < len(lows) else end
+            kind, page = self._pages.read(page_id)
+            self._claim(page_id, page[4])
+            if kind == BRANCH:
+                if depth >= DEPTH_MAX:
+                    raise BadPage(page_id, f"more than {DEPTH_MAX} levels of branches")
+                keys, below = branch_children(page_id, page)
+                check_range(page_id, "branch", keys[0], keys[-1], low, high)
+                children = yield from self._load(below, keys, high, depth + 1)
+                nodes.append(Branch(keys, children, page_id, page[4]))
+                continue
+            self._load_leaf(page_id, page, low, high, depth)
+            nodes.append(page_id)
+            self._step_bytes += page[2] - page[1]
+            if self._step_bytes >= STEP_BYTES:
+                self._step_bytes = 0
+                yield
+        return nodes
+
+    def _load_leaf(
+        self, page_id: int, page: Page, low: bytes, high: bytes | None, depth: int
+    ) -> None:
+        if self._leaf_depth not in {-1, depth}:
+            raise BadPage(page_id, f"a leaf at depth {depth}, others at {self._leaf_depth}")
+        self._leaf_depth = depth
+        if rows := leaf_rows(page_id, page, self._element_flag):
+            check_range(page_id, "leaf", rows[0][0], rows[-1][0], low, high)
+            self._on_rows(rows)
 
 
 def read_leaf(pages: Pages, page_id: int) -> tuple[list[Row], int]:
