@@ -4,7 +4,7 @@ An operator may move, delete or replace a data directory while its member runs. 
 every path from a `PinnedDirectory`. Such a path prints as its name, but differs in system calls:
 
 - It goes through a descriptor of the directory, as `/proc/self/fd/N/name`. No rename, link, mount
-  or `chdir` can redirect that. Unlike `dir_fd`, it also works for LMDB, which takes only paths.
+  or `chdir` can redirect that. Unlike `dir_fd`, it works with any function that takes a path.
 - It raises once the directory has lost its *anchor*, a file that the member holds open: the
   database, or the current WAL segment. The directory was then emptied, or has another's files.
 
@@ -166,34 +166,6 @@ class PinnedPath(PosixPath):
         return (path for path in self.iterdir() if Path(path.name).match(pattern))
 
 
-class HeldFile:
-    """A file that is held open only to recognize it.
-
-    A stored `stat` would not do: on some FUSE mounts, a rename changes the inode number. Closing
-    the descriptor releases none of the process's locks on the file, because it has `O_PATH`.
-    """
-
-    def __init__(self) -> None:
-        self._fd = -1
-
-    def open(self, path: Path) -> None:
-        self._fd = _hold(path)
-
-    def is_at(self, path: Path) -> bool:
-        """Return whether `path` leads to this file. It may block.
-
-        Raises:
-            OSError: `path` leads nowhere, or this is closed.
-        """
-        return os.path.samestat(path.stat(), os.fstat(self._fd))
-
-    def close(self) -> None:
-        """Idempotent."""
-        fd, self._fd = self._fd, -1
-        if fd >= 0:
-            os.close(fd)
-
-
 def pin(path: Path, fd: int) -> None:
     """Make the file `path`, open as `fd`, the anchor of its directory, if that can be pinned.
 
@@ -210,18 +182,6 @@ def replace_own(source: Path, target: Path) -> None:
         target.directory.replace(source, target.entry)
     else:
         _rename_over(source, target)
-
-
-def child_arguments(*arguments: str | Path) -> tuple[list[str], list[int]]:
-    """Return the arguments for a child process, and the descriptors that it must inherit."""
-    texts, fds = [], []
-    for argument in arguments:
-        if isinstance(argument, PinnedPath):
-            texts.append(argument.directory.route(argument.entry))
-            fds.append(argument.directory.fd)
-        else:
-            texts.append(os.fspath(argument))
-    return texts, [fd for fd in fds if fd is not None]
 
 
 def name_directories(text: str) -> str:

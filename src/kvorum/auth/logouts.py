@@ -2,60 +2,77 @@
 
 A JWT cannot be recalled, but it names the auth revision of its login. A password change, the
 deletion of a user and `auth disable` invalidate the tokens of earlier revisions. Stock's rows have
-no room for that, so it is stored in Kvorum's own table, which a bbolt snapshot lacks and releases
-up to 0.4.0 clear. So what is recorded holds, but the record may be incomplete.
+no room for that. So it is stored in a file of its own, before the commit that has the change, and
+sent in a field of the Raft snapshot that stock ignores.
+
+Stock records nothing during its turn, and sends nothing. So what is recorded holds, but the record
+may be incomplete.
 """
 
 from __future__ import annotations
 
+from contextlib import suppress
 from hashlib import sha256
-from itertools import chain
 from typing import Final, final
 
+from kvorum.golang import json as gojson
+from kvorum.pinned import FilesLostError
 from kvorum.storage import Backend
-from kvorum.storage.buckets import LOGOUT_PREFIX, MARKS, decode_u64, encode_u64
+from kvorum.storage.logout_file import (
+    EVERYONE,
+    NAME,
+    check_logouts,
+    merged,
+    read_logouts,
+    write_logouts,
+)
 
-_EVERYONE: Final = LOGOUT_PREFIX
+_FIELD: Final = "KvorumLogouts"
+_WHAT: Final = "v2 store"
 
 
 @final
 class Logouts:
     """The oldest valid token revision of each user."""
 
-    def __init__(self) -> None:
-        self._revisions: dict[bytes, int] = {}
+    def __init__(self, backend: Backend) -> None:
+        self._backend = backend
+        self._path = backend.path.with_name(NAME)
+        self._revisions = read_logouts(self._path)
 
     def __len__(self) -> int:
         return len(self._revisions)
 
-    def merge(self, backend: Backend) -> None:
-        """Load the rows of a database, and add to it those of the database that it replaces."""
-        known, rows = self._revisions, chain.from_iterable(backend.scan(MARKS))
-        self._revisions = {
-            key: decode_u64(value) for key, value in rows if key.startswith(LOGOUT_PREFIX)
-        }
-        for key, revision in known.items():
-            if revision > self._valid_since(key):
-                self._put(backend, key, revision)
-
-    def add(self, backend: Backend, user_name: bytes | None, revision: int) -> None:
+    def add(self, user_name: bytes | None, revision: int) -> None:
         """Invalidate a user's tokens before `revision`, or with None everyone's."""
         if user_name is None:
-            for key in self._revisions:
-                backend.delete(MARKS, key)
-            self._revisions.clear()
-        self._put(backend, _EVERYONE if user_name is None else _key(user_name), revision)
+            self._revisions = merged(self._revisions, {EVERYONE: revision})
+        else:
+            self._revisions[_key(user_name)] = revision
+        self._backend.commit_after(self._save)
 
     def covers(self, user_name: bytes, token_revision: int) -> bool:
-        return token_revision < self._valid_since(_key(user_name))
+        revisions = self._revisions
+        return token_revision < max(revisions.get(_key(user_name), 0), revisions.get(EVERYONE, 0))
 
-    def _valid_since(self, key: bytes) -> int:
-        return max(self._revisions.get(key, 0), self._revisions.get(_EVERYONE, 0))
+    def add_to(self, snapshot_data: bytes) -> bytes:
+        """Return the data of a Raft snapshot with this record."""
+        if not self._revisions:
+            return snapshot_data
+        return gojson.dumps(gojson.loads_object(snapshot_data, _WHAT) | {_FIELD: self._revisions})
 
-    def _put(self, backend: Backend, key: bytes, revision: int) -> None:
-        self._revisions[key] = revision
-        backend.put(MARKS, key, encode_u64(revision))
+    def merge(self, snapshot_data: bytes | None) -> None:
+        """Add the record of a Raft snapshot, if it has one. Raises DecodeError."""
+        sent = gojson.loads_object(snapshot_data, _WHAT).get(_FIELD, {}) if snapshot_data else {}
+        self._revisions = merged(self._revisions, check_logouts(sent))
+        if self._revisions:  # also if it adds nothing: a snapshot drops the open batch
+            self._backend.commit_after(self._save)
+
+    def _save(self) -> None:
+        """Write the file, on the committer's thread. Revisions of later batches do no harm."""
+        with suppress(FilesLostError):  # the commit must go on, for a last snapshot
+            write_logouts(self._path, self._revisions.copy())
 
 
-def _key(user_name: bytes) -> bytes:
-    return LOGOUT_PREFIX + sha256(user_name).digest()  # a name can exceed LMDB's key size
+def _key(user_name: bytes) -> str:
+    return sha256(user_name).hexdigest()

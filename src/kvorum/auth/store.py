@@ -118,7 +118,7 @@ class AuthStore:
         self._logged_out = logged_out
         self._orders_by_end = orders_by_end
         self._rights: dict[bytes, UserPermissions | None] = {}
-        self._logouts = Logouts()
+        self.logouts = Logouts(backend)
         self._complete_since = 0
         """The revision since which this process has seen every change."""
         self.revision = 0
@@ -135,7 +135,6 @@ class AuthStore:
         self.revision = 0 if stored is None else decode_u64(stored)
         if stored is None:
             self._changed()
-        self._logouts.merge(backend)
         if self.revision != known:  # any password may have changed
             self._complete_since = self.revision
             if known:
@@ -194,7 +193,7 @@ class AuthStore:
             row = self._backend.get(AUTH_USERS, user_name) if user_name else None
             if row is None or not _parsed(User, row).options.no_password:
                 return True
-        return self._logouts.covers(user_name, revision)
+        return self.logouts.covers(user_name, revision)
 
     def has_role(self, user_name: bytes, role_name: bytes) -> bool:
         row = self._backend.get(AUTH_USERS, user_name) if user_name else None
@@ -343,8 +342,8 @@ class AuthStore:
 
     def _log_out(self, user_name: bytes | None) -> None:
         """Invalidate a user's tokens, or with None everyone's."""
-        is_full = len(self._logouts) >= RIGHTS_MAX
-        self._logouts.add(self._backend, None if is_full else user_name, self.revision)
+        is_full = len(self.logouts) >= RIGHTS_MAX
+        self.logouts.add(None if is_full else user_name, self.revision)
         self._logged_out(user_name)
 
     # Rows.

@@ -7,9 +7,9 @@ enabled. Then it sweeps the key index, which knows every row to delete, so the f
 Reads and writes continue between steps. A key's rows are deleted oldest first, so the database is
 valid after a crash at any point, and a restart simply begins again.
 
-LMDB copies each page that a commit changes, and the file grows by those copies. In key order nearly
+A commit copies each page that it changes, and the file grows by those copies. In key order nearly
 every delete would hit another page, so all rows are collected first and deleted in revision order.
-Each page is then copied and packed once.
+Each page is then copied once.
 
 Source: docs/facts/disk.md, "Compaction".
 """

@@ -32,10 +32,10 @@ from kvorum.mvcc.revision import (
     main_of,
 )
 from kvorum.mvcc.row_indexer import RowIndexer
-from kvorum.mvcc.saved_index import UnfitIndexError, read_saved
+from kvorum.mvcc.saved_index import MARK_BYTES, UnfitIndexError, read_saved
 from kvorum.mvcc.version_compat import Rules
 from kvorum.storage import Backend
-from kvorum.storage.buckets import FINISHED_COMPACT_REV, KEY, MARKS, META, SCHEDULED_COMPACT_REV
+from kvorum.storage.buckets import FINISHED_COMPACT_REV, KEY, META, SCHEDULED_COMPACT_REV
 from kvorum.storage.files import DatabaseFile, Row
 
 PROGRESS_S = 5.0
@@ -93,7 +93,8 @@ def open_index(backend: Backend, rules: Rules, path: Path, log: Logger) -> Store
 
 def _read_behind(backend: Backend, rules: Rules, path: Path) -> StoredIndex:
     """Load the saved index and bring it up to date with the backend."""
-    marks = {mark for mark, _ in backend.range(MARKS, b"", None)}
+    stamp = backend.stamp or b""
+    marks = {stamp[at : at + MARK_BYTES] for at in range(0, len(stamp), MARK_BYTES)}
     saved = read_saved(path, marks, keeps_tombstone=rules.keep_tombstone_at_compact)
     index, head = saved.index, saved.head
     finished, scheduled = compact_revisions(lambda name: backend.get(META, name))

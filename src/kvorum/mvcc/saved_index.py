@@ -5,9 +5,9 @@ steps while the store keeps changing (`Saving`). Startup loads it and replays th
 (`restore`).
 
 A wrong index would lose data, so a file is valid only with its own database. Each file has a random
-mark, which the database stores in a table that conversions to bbolt omit. The mark is committed
-after the last row that the file covers, and the file is renamed after that. So any copy of the
-database that has the mark has all those rows.
+mark, which the database stores in its stamp; any other program's commit erases that. The mark is
+committed after the last row that the file covers, and the file is renamed after that. So any copy
+of the database that has the mark has all those rows.
 
     length, checksum   4 bytes each, big-endian; the CRC-32C covers all chunks up to this one
     IndexPiece         the head, then keys and changes, then the end

@@ -50,9 +50,8 @@ class Rewrite:
         self.installed = False
         self._newest = newest
         self._changed: list[set[bytes]] = [set() for _ in BUCKETS]
-        self._copy: Engine | None = None
-        """After `swap`, the file that the copy has replaced."""
-        self._tail_from = b""
+        self.copy: Engine | None = None
+        """The file that the worker has written, once it is open. After `swap`, the old file."""
         self._installing = Lock()
 
     # Change tracking.
@@ -77,6 +76,8 @@ class Rewrite:
         Args:
             used: the live file, which is read as each batch is requested.
         """
+        assert self.copy is not None
+        last = self.copy.last_key(KEY)
         changed, self._changed = self._changed, [set() for _ in BUCKETS]
         for bucket in BUCKETS:
             keys = sorted(changed[bucket.index])
@@ -86,37 +87,31 @@ class Rewrite:
                 values = [used.get(bucket, key) for key in part]
                 chunk.rows[bucket.index].update(zip(part, values, strict=True))
                 yield chunk
-        yield from self._added(used)
-        assert self._copy is not None
-        if used.stamp != self._copy.stamp:
+        yield from self._added(used, last)
+        if used.stamp != self.copy.stamp:
             chunk = Batch()
             chunk.stamp = used.stamp
             yield chunk
 
-    def _added(self, used: Engine) -> Iterator[Batch]:
+    def _added(self, used: Engine, last: bytes) -> Iterator[Batch]:
         """Yield the rows appended after the copy's last one."""
         end = self._newest + b"\0"
         done = False
         while not done:
-            rows, done = used.chunk(KEY, self._tail_from + b"\0", end, CHUNK_ROWS)
+            rows, done = used.chunk(KEY, last + b"\0", end, CHUNK_ROWS)
             if rows:
-                self._tail_from = rows[-1][0]
+                last = rows[-1][0]
                 chunk = Batch()
                 chunk.rows[KEY.index].update(rows)
                 yield chunk
 
     # The copy.
 
-    def follow(self, copy: Engine) -> None:
-        """Take the open file that the worker has written. `close` closes it."""
-        self._copy = copy
-        self._tail_from = copy.last_key(KEY)
-
     def write(self, chunk: Batch) -> None:
         """Replay a batch onto the copy, durably."""
-        assert self._copy is not None
-        self._copy.write(chunk)
-        self._copy.refresh()  # so that freed pages can be reused
+        assert self.copy is not None
+        self.copy.write(chunk)
+        self.copy.refresh()  # so that freed pages can be reused
 
     def install(self, path: Path) -> None:
         """Rename the copy to `path`.
@@ -125,15 +120,15 @@ class Rewrite:
             RewriteCancelledError: it was cancelled.
             OSError: it failed. `installed` tells whether the rename happened.
         """
-        assert self._copy is not None
+        assert self.copy is not None
         assert self.is_final
         with self._installing:
             if self.cancelled:
                 raise RewriteCancelledError
             try:
-                self._copy.rename(path)
+                self.copy.rename(path)
             finally:
-                self.installed = self._copy.path == path
+                self.installed = self.copy.path == path
 
     def cancel(self) -> bool:
         """Prevent the install. Returns False if it has happened: then switch to the copy."""
@@ -144,13 +139,13 @@ class Rewrite:
     def swap(self, replaced: Engine) -> Engine:
         """Return the installed copy, and take the previous file, which is slow to close."""
         assert self.installed
-        assert self._copy is not None
-        copy, self._copy = self._copy, replaced
+        assert self.copy is not None
+        copy, self.copy = self.copy, replaced
         return copy
 
     def close(self) -> None:
         """Close and delete what remains: an unused copy, or the file that it replaced."""
-        if self._copy is not None:
-            self._copy.close()
+        if self.copy is not None:
+            self.copy.close()
         if not self.installed:
             discard(self.path)

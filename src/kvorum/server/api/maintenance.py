@@ -46,6 +46,7 @@ class MaintenanceApi:
         self._maintenance = parts.maintenance
         self._snapshots = parts.snapshots
         self._log = parts.log
+        self._is_stopping, self._has_failed = parts.is_stopping, parts.has_failed
 
     # Alarms.
 
@@ -114,9 +115,12 @@ class MaintenanceApi:
         return hashed.value, hashed.compact_revision, hash_revision
 
     async def check_read(self, *, linearizable: bool) -> None:
-        if self._node.is_stopped():  # an embedded member outlives its fatal error
+        # An embedded member outlives its fatal error. One that keeps the last copy must stay live.
+        if self._is_stopping() or self._has_failed():
             raise StoppedError
         if linearizable:
+            if self._node.is_stopped():
+                raise StoppedError
             if self._node.is_stalled:
                 raise StatusError(Code.UNAVAILABLE, DISK_STALLED)
             await self._reads.wait_linearizable()

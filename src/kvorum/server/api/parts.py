@@ -39,4 +39,5 @@ class MemberParts:
     metrics: MetricsCollector
     counters: MemberCounters
     is_stopping: Callable[[], bool]
+    has_failed: Callable[[], bool]
     log: Logger

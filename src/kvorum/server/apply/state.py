@@ -47,6 +47,7 @@ from kvorum.server.replication.applied_index import AppliedIndex
 from kvorum.server.replication.proposals import Proposals
 from kvorum.server.replication.snapshot_trigger import SnapshotTrigger
 from kvorum.server.scheduling.time_budget import Background, call_in_turn, has_steps_of
+from kvorum.storage.bbolt.engine import Engine
 from kvorum.storage.buckets import META, STORAGE_VERSION
 
 STORAGE_VERSION_SINCE: Final = Version(3, 6)
@@ -88,6 +89,7 @@ class State:
         self._log = log
         self._loop = asyncio.get_running_loop()
         self._watch_scheduled = self._compaction_scheduled = False
+        self._compaction_pause: asyncio.TimerHandle | None = None
         self._is_caught_up = False
         rules = rules_of(options.version)
         self.member_id = opened.member_id
@@ -116,6 +118,7 @@ class State:
             checkpoint_interval_s=options.lease_checkpoint_interval_s,
         )
         self._open_users(options, emulates_36=rules is V3_6)
+        self.auth.logouts.merge(opened.storage.snapshot().data)  # a crash may have come first
         self._open_store(options, rules, opened.directories.snap / saved_index.NAME)
         self.hub = WatchHub(
             self.store,
@@ -132,7 +135,6 @@ class State:
 
     def _open_store(self, options: ServerOptions, rules: Rules, index_path: Path) -> None:
         """Call it after the lessor is made: the store attaches keys to leases."""
-        self.backend.on_damage = self._log_damage
         self.store = Store(
             self.backend,
             self.lessor,
@@ -229,12 +231,15 @@ class State:
         index = self.applied.in_progress - (self._options.version >= TOKEN_INDEX_BEFORE_SINCE)
         return b"%b.%d" % (letters, index)
 
-    def replace(self, database: Path, stored: StoredIndex | None) -> KeyIndex:
+    def replace(
+        self, database: Engine, stored: StoredIndex, snapshot_data: bytes | None
+    ) -> KeyIndex:
         """Replace the database with a leader's, in one event loop iteration.
 
         Args:
-            database: an LMDB file; it is moved.
-            stored: its key index, if already built.
+            database: its file is moved.
+            stored: its key index.
+            snapshot_data: that of its Raft snapshot.
 
         Returns:
             The previous key index, which is slow to free.
@@ -246,6 +251,7 @@ class State:
         self.alarms.reload(self.backend)
         was_enabled = self.auth.enabled
         self.auth.reload(self.backend)
+        self.auth.logouts.merge(snapshot_data)
         if self.auth.enabled and not was_enabled:
             self.applier.authorize_anonymous_proposals()
             self.on_auth_enabled()
@@ -284,23 +290,33 @@ class State:
         """Schedule the next compaction step, if there is one."""
         if self.store.compactions and not self._compaction_scheduled:
             self._compaction_scheduled = True
-            step = partial(self._guarded, self._compact_step)
             if pause_s > 0:
-                self._loop.call_later(pause_s, call_in_turn, step, Background.COMPACTION)
+                self._compaction_pause = self._loop.call_later(pause_s, self._end_pause)
             else:
-                call_in_turn(step, Background.COMPACTION)
+                self._end_pause()
+
+    def _end_pause(self) -> None:
+        self._compaction_pause = None
+        call_in_turn(partial(self._guarded, self._compact_step), Background.COMPACTION)
+
+    async def finish_compactions(self) -> None:
+        """Wait for the compactions that are queued now, and let them run without pauses."""
+        if not self.store.compactions:
+            return
+        last = self.store.compactions[-1]
+        if self._compaction_pause is not None:
+            self._compaction_pause.cancel()
+            self._end_pause()
+        self.compaction_pace.waiting_count += 1
+        try:
+            while not last.done:  # noqa: ASYNC110 - `on_done` is the physical compaction's
+                await asyncio.sleep(COMPACTION_POLL_S)
+        finally:
+            self.compaction_pace.waiting_count -= 1
 
     def _compact_step(self) -> None:
         self._compaction_scheduled = False
         self.schedule_compaction_step(self.compaction_pace.take_turn())
-
-    def _log_damage(self, damage: str) -> None:
-        self._log.error(
-            "compaction found damage in the database",
-            path=str(self.backend.path),
-            error=damage,
-            remedy="replace this member; if it is the only one, restore a backup",
-        )
 
     def _compacted(self, compaction: Compaction) -> None:
         """Log a finished compaction as the emulated version does."""

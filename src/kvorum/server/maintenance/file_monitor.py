@@ -1,7 +1,8 @@
 """Stops a member whose files were deleted, moved or replaced.
 
 It could go on with the files that it has open, but a restart would lose every write that it
-acknowledges. Stock exits within 30 s of a deletion, when it fails to purge its files.
+acknowledges. Stock exits within 30 s of a deletion, when it fails to purge its files. An only
+member stays up without Raft, so that its data can be saved.
 """
 
 from __future__ import annotations

@@ -6,12 +6,10 @@ after a crash reads only the revisions since the last save.
 Crash safety needs this order:
 
     1. write and fsync the file under a temporary name
-    2. commit the file's mark to the backend
+    2. commit the file's mark, in the database's stamp
     3. rename the file
-    4. delete the marks of other files
 
-Until step 3 the old file is valid, since its mark still exists. If a power loss undoes the mark,
-the index is rebuilt from the backend.
+Until step 3 the old file is valid, since the stamp also keeps the mark before.
 """
 
 from __future__ import annotations
@@ -25,7 +23,7 @@ from pathlib import Path
 from typing import BinaryIO, Final
 
 from kvorum.clock import monotonic_s
-from kvorum.datadir.import_etcd import TEMP_PREFIX
+from kvorum.datadir.stored_state import TEMP_PREFIX
 from kvorum.durable import discard, fsync_directory
 from kvorum.golang.text import duration_text
 from kvorum.logs.logger import Logger
@@ -35,7 +33,8 @@ from kvorum.pinned import name_files
 from kvorum.server.scheduling.time_budget import Background, next_turn
 from kvorum.shutdown import run_to_completion
 from kvorum.storage import CommitFailedError
-from kvorum.storage.buckets import KEY, LOGOUT_PREFIX, MARKS
+from kvorum.storage.buckets import KEY
+from kvorum.storage.new_database import open_private
 
 ROWS_MIN: Final = 20_000
 """Smaller databases are not worth saving: this many revisions load in about 50 ms."""
@@ -153,7 +152,7 @@ class IndexSaver:
         """Write and install the file. With `is_last`, commit here: the timer has stopped."""
         store, started_s = self._store, monotonic_s()
         mark = secrets.token_bytes(MARK_BYTES)
-        store.backend.put(MARKS, mark, b"")
+        store.backend.set_stamp((store.backend.stamp or b"")[-MARK_BYTES:] + mark)
         batch = store.backend.expedite()
         saving = Saving(store, mark)
         work = self._path.with_name(f"{TEMP_PREFIX}.keys.{mark.hex()}")
@@ -178,9 +177,6 @@ class IndexSaver:
             return  # the replacement database lacks the mark
         store.saved_revision = saving.revision
         self._old_rows = store.backend.count(KEY)
-        for other, _ in store.backend.range(MARKS, b"", None):
-            if other != mark and not other.startswith(LOGOUT_PREFIX):
-                store.backend.delete(MARKS, other)
         self._log.info(
             "saved the key index",
             revision=saving.revision,
@@ -192,7 +188,9 @@ class IndexSaver:
         """Write the file, unless the store is replaced meanwhile."""
         with ExitStack() as stack:
             # The thread would create the file even after a cancellation.
-            creating = asyncio.to_thread(lambda: stack.enter_context(_create(work)))
+            creating = asyncio.to_thread(
+                lambda: stack.enter_context(open(work, "xb", opener=open_private))
+            )
             file = await run_to_completion(creating)
             chunks, waiting = saving.chunks(), bytearray()
             while not saving.is_void:
@@ -217,8 +215,3 @@ class IndexSaver:
         os.replace(work, self._path)
         if self._fsync:
             fsync_directory(self._path.parent)
-
-
-def _create(path: Path) -> BinaryIO:
-    """Create a file with mode 0600, like the database."""
-    return open(os.open(path, os.O_CREAT | os.O_EXCL | os.O_WRONLY | os.O_CLOEXEC, 0o600), "wb")

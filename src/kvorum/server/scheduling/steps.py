@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterator, Iterable
+from collections.abc import AsyncIterator, Generator, Hashable, Iterable
 from heapq import merge
 from itertools import islice
 from typing import Any, Final, TypeVar
@@ -28,3 +28,14 @@ async def sorted_in_steps(items: Iterable[T]) -> list[T]:
     """Sort without blocking the event loop. `items` must not change meanwhile."""
     runs = [sorted(batch) async for batch in in_steps(items)]
     return [item async for batch in in_steps(merge(*runs)) for item in batch]
+
+
+async def run_steps(steps: Generator[None, None, T], owner: Hashable) -> T:
+    """Run a generator to its result, one step per turn of `owner`."""
+    while True:
+        try:
+            next(steps)
+        except StopIteration as end:
+            result: T = end.value
+            return result
+        await next_turn(owner)

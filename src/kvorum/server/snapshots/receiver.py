@@ -1,14 +1,13 @@
 """Receives and installs a leader's snapshot.
 
 A follower that is too far behind gets the whole database, and serves its old state meanwhile. The
-slow parts come first: a process converts the file to LMDB in the member's own layout, and the key
-index is built in steps, during the download if the file needs no conversion (`indexing`). The swap
-then takes one event loop iteration.
+slow parts come first, in steps: the file is validated, and its key index is built. The swap then
+takes one event loop iteration.
 
 Crash safety needs this order:
 
-    1. the new database is durable, as `member/snap/<index>.snap.db`          (`take`)
-    2. its metadata, the `.snap` file and the WAL's record are durable        (`save`)
+    1. the new database is complete and durable, as `<index>.snap.db`         (`take`)
+    2. the `.snap` file and the WAL's record are durable                      (`save`)
     3. the new database replaces `member/snap/db`                             (`restore`)
 
 After a crash between 2 and 3, the next start finds a snapshot newer than the database and does step
@@ -20,44 +19,36 @@ Source: docs/facts/peer.md, "Sending a snapshot"; docs/facts/disk.md, "Storage v
 from __future__ import annotations
 
 import asyncio
-import os
-from collections.abc import Callable, Collection, Iterator
-from contextlib import closing, contextmanager
+from collections.abc import Callable, Collection
 from pathlib import Path
-from typing import Final
+from typing import Final, NamedTuple
 
 from kvorum.cluster import v2store
 from kvorum.cluster.members import Cluster
 from kvorum.cluster.store import MembershipStore
 from kvorum.datadir.stored_state import encode_conf_state
-from kvorum.durable import discard, fsync_directory, fsync_file
-from kvorum.errors import CorruptionError
+from kvorum.durable import discard, fsync_directory
 from kvorum.mvcc.index import KeyIndex
-from kvorum.mvcc.restore import StoredIndex, read_index
+from kvorum.mvcc.restore import StoredIndex, free_incrementally, read_index
 from kvorum.proto.raftpb import Snapshot
-from kvorum.server.scheduling.time_budget import Background, next_turn
-from kvorum.server.snapshots.indexing import DownloadIndexer, free_in_background, run_steps
-from kvorum.server.workers.pool import DatabaseWorkers
+from kvorum.server.scheduling.steps import run_steps
+from kvorum.server.scheduling.time_budget import Background
+from kvorum.shutdown import run_to_completion
 from kvorum.storage import Backend
+from kvorum.storage.bbolt import BoltFile
+from kvorum.storage.bbolt.engine import Engine
 from kvorum.storage.buckets import (
     CONF_STATE,
     CONSISTENT_INDEX,
-    KEY,
-    LOGOUT_PREFIX,
-    MARKS,
     META,
     STORAGE_VERSION,
     TERM,
     encode_u64,
 )
-from kvorum.storage.environment import lock_table
-from kvorum.storage.lmdb_file import LmdbFile, is_lmdb
-from kvorum.storage.lmdb_pages import MAGIC, MAGIC_OFFSET
 from kvorum.wal import SnapshotFiles, Wal, WalSnapshot
 
 TEMPORARY_PREFIX: Final = "tmp"
 """The prefix of a download in progress. Source: docs/facts/disk.md, "Data directory"."""
-_CONVERSION_WORKER: Final = "kvorum.server.workers.conversion"
 _HEX_16: Final = "[0-9a-f]" * 16
 
 
@@ -69,17 +60,19 @@ def received_database(directory: Path, index: int) -> Path:
     return directory / f"{index:016x}.snap.db"
 
 
-def complete_database(database: Path, snapshot: Snapshot) -> None:
-    """Write the snapshot's metadata into a received database.
+def complete_database(engine: Engine, snapshot: Snapshot) -> None:
+    """Commit the snapshot's metadata to a received database. It blocks.
 
     It comes before the installation, so a crash leaves one of the two databases complete.
 
     Raises:
-        CorruptionError: the database or the snapshot is corrupt.
+        KvorumError: the database or the snapshot is corrupt, or the commit failed.
     """
-    with Backend.open(database, lock_wait_s=0) as received:
+    received = Backend(engine)
+    try:
         _complete(received, snapshot)
-    lock_table(database).unlink(missing_ok=True)
+    finally:
+        received.detach()
 
 
 def _complete(received: Backend, snapshot: Snapshot) -> None:
@@ -92,18 +85,15 @@ def _complete(received: Backend, snapshot: Snapshot) -> None:
     received.put(META, CONF_STATE, encode_conf_state(metadata.conf_state))
     received.put(META, CONSISTENT_INDEX, encode_u64(metadata.index))
     received.put(META, TERM, encode_u64(metadata.term))
-    for mark, _ in received.range(MARKS, b"", None):  # they vouch for the sender's saved index
-        if not mark.startswith(LOGOUT_PREFIX):
-            received.delete(MARKS, mark)
     if received.get(META, STORAGE_VERSION) is None and snapshot.data is not None:
         Cluster(0, MembershipStore(received)).replace_with(v2store.decode(snapshot.data))
+    received.set_stamp(b"")
 
 
 def remove_partial(directory: Path) -> None:
-    """Delete partial downloads, and the LMDB lock files of received databases, at startup."""
-    for pattern in ("*.snap.db.tmp", "*.snap.db-lock", f"{TEMPORARY_PREFIX}*"):
-        for path in directory.glob(pattern):
-            discard(path)
+    """Delete partial downloads, at startup."""
+    for path in directory.glob(f"{TEMPORARY_PREFIX}*"):
+        discard(path)
 
 
 def remove_received(directory: Path) -> None:
@@ -124,111 +114,83 @@ def remove_unfinished(directory: Path, newest_index: int) -> None:
             fsync_directory(directory)
 
 
-def _layout_of(received: Path) -> int | None:
-    """Return the layout of an LMDB file, or None for any other."""
-    with received.open("rb") as file:
-        if not is_lmdb(file.read(MAGIC_OFFSET + len(MAGIC))):
-            return None
-    with LmdbFile.open(received) as database:
-        return database.layout
+class Received(NamedTuple):
+    """A leader's database that is open, indexed and ready to be installed."""
+
+    engine: Engine
+    stored: StoredIndex
 
 
-Replaced = Callable[[Path, Snapshot, StoredIndex | None], KeyIndex]
-"""Installs a database, given its snapshot and, if built, its key index. Returns the old index."""
+Replaced = Callable[[Received, Snapshot], KeyIndex]
+"""Installs a database, given its snapshot. Returns the old key index."""
+
+
+def _free_in_background(index: KeyIndex) -> None:
+    asyncio.get_running_loop().run_in_executor(None, free_incrementally, index)
 
 
 class SnapshotInstaller:
-    """Converts, persists and installs a leader's snapshots.
+    """Validates, persists and installs a leader's snapshots.
 
     Args:
         directory: `member/snap`.
         replaced: replaces the member's database and reloads the state. Called on the loop.
-        layout: that of the member's database. It stays, so that its release can be rolled back.
+        fsync: whether the member fsyncs its database.
     """
 
     def __init__(
-        self,
-        directory: Path,
-        files: SnapshotFiles,
-        wal: Wal,
-        replaced: Replaced,
-        *,
-        workers: DatabaseWorkers,
-        layout: int,
+        self, directory: Path, files: SnapshotFiles, wal: Wal, replaced: Replaced, *, fsync: bool
     ) -> None:
-        self.layout = layout
         self.directory = directory
         self._files = files
         self._wal = wal
         self._replaced = replaced
-        self._workers = workers
-        self._indexes: dict[int, StoredIndex] = {}
-        """The key indexes of converted databases that are not installed yet."""
-        self._downloads: dict[Path, DownloadIndexer] = {}
+        self._fsync = fsync
+        self._received: dict[int, Received] = {}
+        """The databases that are not installed yet, by the index of their snapshot."""
 
-    @contextmanager
-    def indexing(self, received: Path) -> Iterator[None]:
-        """Index an LMDB file while it is downloaded. `take` it before the block ends."""
-        with closing(DownloadIndexer(received, self.layout)) as self._downloads[received]:
-            try:
-                yield
-            finally:
-                del self._downloads[received]
-
-    async def take(self, received: Path, index: int) -> None:
-        """Verify and fsync a downloaded database, convert it to LMDB, and build its key index.
+    async def take(self, download: Path, snapshot: Snapshot) -> None:
+        """Validate a downloaded database, build its key index, and store it durably.
 
         Raises:
-            StatusError: it is corrupt or cannot be saved.
-            CorruptionError: it has invalid rows.
-            StoppedError: the member is stopping.
+            KvorumError: it is invalid.
+            OSError: it cannot be saved.
         """
-        target = received_database(self.directory, index)
-        # Unique by PID: a killed member's worker briefly outlives it, and deletes its output.
-        work = self.directory / f"{index:016x}.{os.getpid()}.snap.db.tmp"
-        work.unlink(missing_ok=True)
+        engine = Engine(download, fsync=self._fsync)
         try:
-            if _layout_of(received) == self.layout:
-                work = received
-            else:
-                await self._workers.run_beside(_CONVERSION_WORKER, received, work, str(self.layout))
-            synced = asyncio.get_running_loop().run_in_executor(None, fsync_file, work)
-            try:
-                stored = await self._read(work)
-            finally:
-                await synced
-            os.replace(work, target)
-            await asyncio.to_thread(fsync_directory, self.directory)
-            self._indexes[index] = stored
-        except CorruptionError:
-            discard(received)
+            await run_steps(engine.load(), Background.SNAPSHOT)
+            with BoltFile.open(download, lock=False) as database:
+                stored = await run_steps(read_index(database), Background.SNAPSHOT)
+            await run_to_completion(asyncio.to_thread(self._store, engine, snapshot))
+        except BaseException:
+            engine.close()
             raise
-        finally:
-            work.unlink(missing_ok=True)
+        self._received[snapshot.metadata.index] = Received(engine, stored)
 
-    async def _read(self, path: Path) -> StoredIndex:
-        """Build the key index. This reads, and so validates, every page that is in use."""
-        with LmdbFile.open(path) as database:
-            for name in sorted({*database.bucket_names(), MARKS.name} - {KEY.name}):
-                for _ in database.rows(name):
-                    await next_turn(Background.SNAPSHOT)
-            indexer = self._downloads.get(path)
-            stored = None if indexer is None else await indexer.result(database)
-            return stored or await run_steps(read_index(database))
+    def _store(self, engine: Engine, snapshot: Snapshot) -> None:
+        engine.prepare()
+        complete_database(engine, snapshot)
+        engine.rename(received_database(self.directory, snapshot.metadata.index))
 
     def forget_unused(self, needed: Collection[int]) -> None:
         """Delete all received databases, except those at the indexes that Raft still needs."""
-        for index in self._indexes.keys() - set(needed):
-            free_in_background(self._indexes.pop(index).index)
+        for index in self._received.keys() - set(needed):
+            engine, stored = self._received.pop(index)
+            engine.close()
+            _free_in_background(stored.index)
         kept = [received_database(self.directory, index) for index in needed]
         for path in self.directory.glob("*.snap.db"):
             if path not in kept:
                 discard(path)
 
+    def close(self) -> None:
+        """Close the databases that were not installed. The next start decides about them."""
+        for engine, _ in self._received.values():
+            engine.close()
+
     def save(self, snapshot: Snapshot) -> None:
         """Persist the snapshot and its WAL record. Runs on the WAL thread."""
         metadata = snapshot.metadata
-        complete_database(received_database(self.directory, metadata.index), snapshot)
         self._files.save(snapshot)
         self._wal.save_snapshot(WalSnapshot(metadata.index, metadata.term, metadata.conf_state))
         self._wal.release_to(metadata.index)
@@ -236,5 +198,6 @@ class SnapshotInstaller:
     def restore(self, snapshot: Snapshot) -> None:
         """Replace the state with the snapshot."""
         index = snapshot.metadata.index
-        database = received_database(self.directory, index)
-        free_in_background(self._replaced(database, snapshot, self._indexes.pop(index, None)))
+        keys = self._replaced(self._received[index], snapshot)
+        del self._received[index]
+        _free_in_background(keys)

@@ -1,13 +1,13 @@
 """Streams database snapshots, for `snapshot save` and for slow followers.
 
 `SnapshotSources.open` returns a `SnapshotSource`: the member's database in a `Format`, read in
-chunks. A worker process (`workers.snapshot`) builds it from one read transaction, so it needs
-neither the event loop nor the GIL. The pipe provides backpressure.
+chunks. A worker process (`workers.snapshot`) builds it from a pinned view, so it needs neither
+the event loop nor the GIL. The pipe provides backpressure.
 
 It includes everything applied before `open`: the current batch is sealed, and the worker starts
-once that is committed. While a worker runs, LMDB cannot reuse freed pages, so the file grows with
-every write. Clients are therefore limited to `CLIENTS_MAX`, and slow ones are disconnected.
-Followers do not count: each gets one snapshot at a time.
+once that is committed. The view's pages cannot be reused meanwhile. Clients are therefore limited
+to `CLIENTS_MAX`, and slow ones are disconnected. Followers do not count: each gets one snapshot at
+a time.
 """
 
 from __future__ import annotations
@@ -23,14 +23,7 @@ from kvorum.golang.text import format_size
 from kvorum.histogram import Histogram
 from kvorum.logs.logger import Logger
 from kvorum.server.workers.output import WorkerOutput
-from kvorum.server.workers.pool import (
-    OpeningGate,
-    check_database,
-    check_opened,
-    failure_reason,
-    start_worker,
-    wait_committed,
-)
+from kvorum.server.workers.pool import failure_reason, start_reader, wait_committed
 from kvorum.server.workers.snapshot import HEAD, Format
 from kvorum.storage import Backend
 from kvorum.storage.snapshot_stream import TRAILER_BYTES
@@ -75,7 +68,6 @@ class SnapshotSource:
         self._too_slow = False
         self._closing: asyncio.Task[None] | None = None
         self.size_bytes = 0
-        """The size of the database; in LMDB's format, what was read so far."""
         self.is_complete = False
         self.consistent_index = 0
         self.term = 0
@@ -108,30 +100,20 @@ class SnapshotSource:
         """
         if self.is_complete:
             return b""
-        is_sized = self._form is not Format.LMDB
-        if is_sized and self._left == 0:
+        if self._left == 0:
             if self._form is Format.SNAPSHOT:
                 self.digest = await self._exactly(TRAILER_BYTES)
-            return await self._complete()
+            self.is_complete = True
+            await self.close()  # buffered data needs no worker
+            return b""
         self._is_reading = True
-        size = _chunk_bytes(self._form)
-        chunk = await self._reader.read(min(size, self._left) if is_sized else size)
+        chunk = await self._reader.read(min(_chunk_bytes(self._form), self._left))
         self._is_reading = False
         if not chunk:
-            if is_sized or self._closing is not None or await self._wait_exit() != 0:
-                raise await self._failure()
-            return await self._complete()
-        if is_sized:
-            self._left -= len(chunk)
-        else:
-            self.size_bytes += len(chunk)
+            raise await self._failure()
+        self._left -= len(chunk)
         self._taken_bytes += len(chunk)
         return chunk
-
-    async def _complete(self) -> bytes:
-        self.is_complete = True
-        await self.close()  # buffered data needs no worker
-        return b""
 
     async def close(self) -> None:
         """Kill the worker and wait for it to exit."""
@@ -193,18 +175,10 @@ class SnapshotSources:
         backend: the database.
         log: the logger.
         times_s: records the duration of completed streams.
-        gate: held by each worker while it opens the database.
     """
 
-    def __init__(
-        self,
-        backend: Backend,
-        log: Logger,
-        times_s: Histogram | None = None,
-        gate: OpeningGate | None = None,
-    ) -> None:
+    def __init__(self, backend: Backend, log: Logger, times_s: Histogram | None = None) -> None:
         self._backend = backend
-        self._gate = gate or OpeningGate()
         self._times_s = times_s
         self._log = log
         self._open: set[SnapshotSource] = set()
@@ -247,16 +221,13 @@ class SnapshotSources:
         """
         if self._stopped:
             raise StoppedError
-        await check_database(self._backend)
         await wait_committed(self._backend, lambda: self._stopped)
-        async with self._gate.opening():
-            source = await self._spawn(ended, form)
-            try:
-                await source.start()
-                await check_opened(self._backend)
-            except BaseException:
-                await source.close()
-                raise
+        source = await self._spawn(ended, form)
+        try:
+            await source.start()
+        except BaseException:
+            await source.close()
+            raise
         return source
 
     async def stop(self) -> None:
@@ -266,20 +237,19 @@ class SnapshotSources:
             await source.close()
 
     async def _spawn(self, ended: Callable[[], None] | None, form: Format) -> SnapshotSource:
-        process, reader, transport = await start_worker(
-            _MODULE, self._backend.path, form, output_bytes_max=_chunk_bytes(form)
+        (process, reader, transport), view = await start_reader(
+            self._backend, _MODULE, form, output_bytes_max=_chunk_bytes(form)
         )
         started_s = monotonic_s()
 
         def end(source: SnapshotSource) -> None:
             transport.close()
+            view.release()
             if source.is_complete and self._times_s is not None:
                 self._times_s.observe(monotonic_s() - started_s)
             self._open.discard(source)
             if ended is not None:
                 ended()
-            if not self._stopped:
-                self._backend.forget_dead_readers()
 
         source = SnapshotSource(process, reader, end, form)
         self._open.add(source)

@@ -1,45 +1,30 @@
-"""Worker that hashes a live database: `python -m kvorum.server.workers.hash DB IGNORED...`.
-
-It prints the hash of all buckets, without the named keys of the bucket `meta`. See `workers.pool`.
-"""
+"""Worker that prints the hash of all buckets, without the given keys of the bucket `meta`."""
 
 from __future__ import annotations
 
 import os
 import sys
-from collections.abc import Callable, Iterator
-from pathlib import Path
+from collections.abc import Iterator
 
 from kvorum.mvcc.hashing import hash_buckets
-from kvorum.server.workers.worker import STDOUT, run_worker, signal_ready, watch_input
+from kvorum.server.workers.worker import STDOUT, read_rows, run_worker
+from kvorum.storage.bbolt import BoltFile
 from kvorum.storage.buckets import BUCKETS, META, Bucket
 from kvorum.storage.files import Row
-from kvorum.storage.lmdb_file import LmdbFile
 
 
 def main(arguments: list[str]) -> int:
-    path, *ignored = arguments
-    names = {name.encode() for name in ignored}
-    return run_worker(lambda: _print_hash(Path(path), names))
+    return run_worker(_print_hash, arguments)
 
 
-def _print_hash(path: Path, ignored: set[bytes]) -> None:
-    with LmdbFile.open(path, live=True) as source:
-        signal_ready()
-        value = _hash(source, ignored)
+def _print_hash(source: BoltFile, names: list[str]) -> None:
+    ignored = {name.encode() for name in names}
+    value = hash_buckets((bucket, _rows(source, bucket, ignored)) for bucket in BUCKETS)
     os.write(STDOUT, b"%d" % value)
 
 
-def _hash(source: LmdbFile, ignored: set[bytes]) -> int:
-    check = watch_input()
-    return hash_buckets((bucket, _rows(source, bucket, ignored, check)) for bucket in BUCKETS)
-
-
-def _rows(
-    source: LmdbFile, bucket: Bucket, ignored: set[bytes], check: Callable[[], None]
-) -> Iterator[list[Row]]:
-    for rows in source.rows(bucket.name):
-        check()
+def _rows(source: BoltFile, bucket: Bucket, ignored: set[bytes]) -> Iterator[list[Row]]:
+    for rows in read_rows(source, bucket):
         yield [row for row in rows if row[0] not in ignored] if bucket is META else rows
 
 

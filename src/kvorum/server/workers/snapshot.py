@@ -1,10 +1,6 @@
-"""Worker that streams a snapshot: `python -m kvorum.server.workers.snapshot DB FORMAT`.
+"""Worker that streams a snapshot to stdout: `HEAD` and its blocks, then the database.
 
-It opens the member's database read-only and writes to stdout: `HEAD` and its blocks, then the
-database in the given `Format`. Exit code 0 means all of it was written; otherwise stderr has the
-reason.
-
-It exits at EOF on stdin, so no reader outlives its member. Imports are minimal: it starts in 60 ms.
+Its argument is a `Format`. Exit code 0 means that all of it was written.
 """
 
 from __future__ import annotations
@@ -13,13 +9,13 @@ import os
 import sys
 from collections.abc import Iterator
 from enum import StrEnum
-from pathlib import Path
 from struct import Struct
 from typing import Final
 
 from kvorum.cluster import v2store
 from kvorum.cluster.store import MembershipReader
 from kvorum.server.workers.worker import STDOUT, run_worker, watch_input
+from kvorum.storage.bbolt import BoltFile
 from kvorum.storage.buckets import (
     CONF_STATE,
     CONSISTENT_INDEX,
@@ -29,14 +25,13 @@ from kvorum.storage.buckets import (
     decode_u64,
 )
 from kvorum.storage.files import Row
-from kvorum.storage.lmdb_file import LmdbFile
 from kvorum.storage.snapshot_stream import SnapshotStream
 
 HEAD: Final = Struct("<QQQII")
 """Database size, consistent index, term, and the lengths of the two blocks that follow.
 
-The size is 0 in LMDB's format, where it is known last. The blocks are the configuration (JSON, as
-in the bucket `meta`) and the membership (as in a Raft snapshot).
+The blocks are the configuration (JSON, as in the bucket `meta`) and the membership (as in a Raft
+snapshot).
 """
 
 
@@ -46,29 +41,21 @@ class Format(StrEnum):
     SNAPSHOT = "snapshot"
     """bbolt and its SHA-256, for a client."""
     BBOLT = "bbolt"
-    """For any member."""
-    LMDB = "lmdb"
-    """For a Kvorum member, which installs it without conversion."""
+    """For a member."""
 
 
 def main(arguments: list[str]) -> int:
-    path, form = arguments
-    return run_worker(lambda: _write_snapshot(Path(path), Format(form)))
+    return run_worker(_write_snapshot, arguments)
 
 
-def _write_snapshot(path: Path, form: Format) -> None:
-    with LmdbFile.open(path, live=True) as source:
-        if form is Format.LMDB:
-            _write_head(source, 0)
-            source.copy_to(STDOUT)
-            return
-        stream = SnapshotStream(source, tick=watch_input())
-        _write_head(source, stream.size_bytes)
-        for chunk in stream.chunks() if form is Format.SNAPSHOT else stream.database():
-            _write_all(chunk)
+def _write_snapshot(source: BoltFile, arguments: list[str]) -> None:
+    stream = SnapshotStream(source, tick=watch_input())
+    _write_head(source, stream.size_bytes)
+    for chunk in stream.chunks() if Format(arguments[0]) is Format.SNAPSHOT else stream.database():
+        _write_all(chunk)
 
 
-def _write_head(source: LmdbFile, size_bytes: int) -> None:
+def _write_head(source: BoltFile, size_bytes: int) -> None:
     index, term = (
         decode_u64(source.get(META.name, name) or bytes(8)) for name in (CONSISTENT_INDEX, TERM)
     )
@@ -81,7 +68,7 @@ def _write_head(source: LmdbFile, size_bytes: int) -> None:
 class _Buckets:
     """Adapts a database file to `MembershipReader`."""
 
-    def __init__(self, source: LmdbFile) -> None:
+    def __init__(self, source: BoltFile) -> None:
         self._source = source
 
     def get(self, bucket: Bucket, key: bytes, /) -> bytes | None:
@@ -92,8 +79,8 @@ class _Buckets:
             yield from (row for row in rows if row[0] < end)
 
 
-def _membership(source: LmdbFile) -> bytes:
-    """Return the membership as of this read transaction."""
+def _membership(source: BoltFile) -> bytes:
+    """Return the membership as of this view."""
     store = MembershipReader(_Buckets(source))
     return v2store.encode(store.members(), store.removed_ids(), store.version())
 

@@ -5,15 +5,17 @@ Imports are minimal, so that a worker starts in 60 ms.
 
 from __future__ import annotations
 
-import os
 import select
 import sys
-from collections.abc import Callable
-from typing import Final
+from collections.abc import Callable, Iterator
+from pathlib import Path
 
 from kvorum.errors import KvorumError, describe_error
+from kvorum.storage.bbolt import BoltFile
+from kvorum.storage.bbolt.format import unpack_meta
+from kvorum.storage.buckets import Bucket
+from kvorum.storage.files import Row
 
-READY: Final = b"\n"
 STDIN, STDOUT = 0, 1
 
 
@@ -21,15 +23,17 @@ class NotWantedError(Exception):
     """The member has exited or cancelled the work."""
 
 
-def run_worker(work: Callable[[], None]) -> int:
-    """Run `work`. Returns the exit code; errors go to stderr.
+def run_worker(work: Callable[[BoltFile, list[str]], None], arguments: list[str]) -> int:
+    """Run `work` on the view and the worker's own arguments. Returns the exit code.
 
     A worker keeps the member's priority, because a peer or a client waits for it with a timeout.
     At nice 10 it would get a tenth of any other process's share of a busy machine: a follower
     would give up on each snapshot, and never catch up.
     """
+    name, fd, meta, *own = arguments
     try:
-        work()
+        with BoltFile(Path(name), int(fd), [unpack_meta(bytes.fromhex(meta))]) as source:
+            work(source, own)
     except (NotWantedError, BrokenPipeError):
         return 1
     except (KvorumError, OSError, MemoryError) as error:
@@ -50,6 +54,9 @@ def watch_input() -> Callable[[], None]:
     return check
 
 
-def signal_ready() -> None:
-    """Signal that the read transaction is open."""
-    os.write(STDOUT, READY)
+def read_rows(source: BoltFile, bucket: Bucket) -> Iterator[list[Row]]:
+    """Yield a bucket's rows, as long as the member wants the result."""
+    check = watch_input()
+    for rows in source.rows(bucket.name):
+        check()
+        yield rows
