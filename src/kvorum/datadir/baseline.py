@@ -3,8 +3,8 @@
 A baseline is read from the source first. Each data directory that the operation writes is then
 read back, and must have that baseline apart from the intended change.
 
-The hashes cover rows as they are stored, which are the same in LMDB and bbolt. Unlike HashKV they
-need no key index, but they change when a compaction deletes rows. No offline operation does that.
+The hashes cover rows as they are stored. Unlike HashKV they need no key index, but they change
+when a compaction deletes rows. No offline operation does that.
 """
 
 from __future__ import annotations
@@ -108,16 +108,14 @@ class Identity:
     member_id: str
     members: Mapping[str, list[str]]
     """Member ID → peer URLs."""
-    database_format: str
 
     @classmethod
-    def of(cls, cluster_id: int, member_id: int, members: Iterable[Member], kind: str) -> Identity:
-        """Create it with IDs in hex; `kind` is that of a `DatabaseFile`."""
+    def of(cls, cluster_id: int, member_id: int, members: Iterable[Member]) -> Identity:
+        """Create it with IDs in hex."""
         return cls(
             cluster_id=f"{cluster_id:x}",
             member_id=f"{member_id:x}",
             members={f"{member.id:x}": sorted(member.peer_urls) for member in members},
-            database_format=kind,
         )
 
 
@@ -152,7 +150,7 @@ def verify_result(
     with StoppedMember(data_dir) as stopped, stopped.open_database() as database:
         ids = summarize_wal(wal_dir).metadata
         members = (Member.decode(row[1]) for rows in database.rows(MEMBERS.name) for row in rows)
-        found = Identity.of(ids.ClusterID, ids.NodeID, members, database.kind)
+        found = Identity.of(ids.ClusterID, ids.NodeID, members)
         return differences(baseline, DatabaseBaseline.read(database)) + differences(identity, found)
 
 

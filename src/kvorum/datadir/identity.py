@@ -10,7 +10,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 from pathlib import Path
-from typing import Final, Literal, Self
+from typing import Final, Self
 
 from kvorum.cluster.bootstrap import BOOTSTRAP_TERM, Bootstrap
 from kvorum.datadir.stored_state import encode_conf_state
@@ -54,7 +54,6 @@ class NewIdentity:
         """
         self._source = source
         self.path: Path = source.path
-        self.kind: Literal["lmdb", "bbolt"] = source.kind
         self.size_bytes: int = source.size_bytes
         last = source.last(KEY.name)
         main, suffix = 0, row_key(0)[8:]

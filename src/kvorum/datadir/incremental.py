@@ -16,7 +16,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 from pathlib import Path
 from struct import Struct
-from typing import BinaryIO, Final, Literal, Self
+from typing import BinaryIO, Final, Self
 
 from kvorum.datadir.hashkv import compact_revision, newest_revision
 from kvorum.datadir.key_index import live_rows
@@ -140,7 +140,6 @@ class PointInTimeView:
         self._joint = first_row(newest + 1)
         """The first row key that comes from the changes."""
         self.path: Path = source.path
-        self.kind: Literal["lmdb", "bbolt"] = source.kind
         self.size_bytes: int = source.size_bytes
         self._leases = dict(row for rows in source.rows(LEASE.name) for row in rows)
         for kind, key, value in () if changes is None else read_changes(changes):

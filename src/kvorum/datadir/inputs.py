@@ -1,7 +1,7 @@
 """Opens a user-supplied backup file of any supported format.
 
-The formats are a snapshot (bbolt followed by a SHA-256), and a plain copy of `member/snap/db` from
-stock etcd (bbolt) or Kvorum (LMDB).
+The formats are a snapshot (bbolt followed by a SHA-256), and a plain copy of `member/snap/db`
+(bbolt, or the LMDB of Kvorum up to 0.8.0).
 """
 
 from __future__ import annotations
@@ -14,7 +14,6 @@ from typing import Final
 
 from kvorum.errors import ConfigError
 from kvorum.storage.files import DatabaseFile, open_database
-from kvorum.storage.lmdb_file import LmdbFile
 
 HASH_BYTES: Final = 32
 """The size of the SHA-256 at the end of a snapshot file."""
@@ -50,16 +49,11 @@ def check_readable(path: Path, *, first_act: str = "open", act: str = "open") ->
 def open_input(path: Path) -> DatabaseFile:
     """Open the database in a backup file, read-only.
 
-    The database of a running Kvorum member is read as of its latest transaction.
-
     Raises:
-        ConfigError: The format is unknown, or a running stock member has the file open.
+        ConfigError: The format is unknown, or a running member has the file open.
         CorruptionError: The file is corrupt.
     """
-    in_use = is_in_use(path)
-    if in_use and _has_lock_table(path):
-        return LmdbFile.open(path, live=True)
-    if in_use:
+    if is_in_use(path):
         raise ConfigError(
             f"{path} is in use by a running member, which may change it while it is read; take a"
             " snapshot of the member with `etcdctl snapshot save`, or stop it"
@@ -85,13 +79,3 @@ def is_in_use(path: Path) -> bool:
     finally:
         os.close(fd)
     return False
-
-
-def is_locked_by_stock(path: Path) -> bool:
-    """Return whether a running stock member has the database open, which rules out reading."""
-    return is_in_use(path) and not _has_lock_table(path)
-
-
-def _has_lock_table(path: Path) -> bool:
-    """Return whether LMDB's lock file exists, which marks a Kvorum database."""
-    return path.with_name(path.name + "-lock").exists()

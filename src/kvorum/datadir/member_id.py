@@ -20,7 +20,7 @@ from pathlib import Path
 
 from kvorum.cluster.member import Member
 from kvorum.cluster.members import add_change, remove_change, update_change
-from kvorum.datadir.export_etcd import open_parts, write_snapshot
+from kvorum.datadir.lowering import open_parts, write_snapshot
 from kvorum.datadir.stopped import StoppedMember
 from kvorum.datadir.stored_state import newest_snapshot
 from kvorum.durable import fsync_directory

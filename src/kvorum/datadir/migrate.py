@@ -1,11 +1,9 @@
-"""`etcdutl migrate`: changes the storage version or the format of a data directory.
+"""`etcdutl migrate`: prepares a stopped member's data directory for another etcd version.
 
-    migrate(…, target_version=V)    sets `storageVersion`, as stock's `etcdutl migrate` does
-    migrate(…, format="kvorum")     imports from stock etcd (`kvorum.datadir.import_etcd`)
-    migrate(…, format="etcd")       exports to stock etcd (`kvorum.datadir.export_etcd`)
+    migrate_storage    sets `storageVersion`, as stock's `etcdutl migrate` does
+    prepare_for_stock  also lowers the cluster version (`kvorum.datadir.lowering`)
 
-A bbolt file is never modified in place. It is rewritten and renamed, so a crash leaves either the
-old or the new file.
+Both first convert the database of a release up to 0.8.0 (`kvorum.datadir.conversion`).
 
 Source: etcd etcdutl/etcdutl/migrate_command.go, server/storage/schema; docs/facts/disk.md,
 "Storage versions"; docs/facts/commands.md, "etcdutl".
@@ -14,21 +12,18 @@ Source: etcd etcdutl/etcdutl/migrate_command.go, server/storage/schema; docs/fac
 from __future__ import annotations
 
 import os
-from contextlib import suppress
+from collections.abc import Iterator
+from contextlib import contextmanager, suppress
 from pathlib import Path
-from typing import Final, Literal
+from typing import Final
 
-from kvorum.datadir.bolt_file import replace_database, write_temp_bolt
-from kvorum.datadir.export_etcd import export_to_etcd
-from kvorum.datadir.import_etcd import (
-    ImportOptions,
-    import_from_etcd,
-    remove_temp_files,
-    storage_version,
-)
+from kvorum.datadir.adoption import AdoptionOptions, adopt
+from kvorum.datadir.conversion import convert_old_data
+from kvorum.datadir.lowering import check_target, lower_version
 from kvorum.datadir.ownership import chown_to_member
 from kvorum.datadir.stopped import StoppedMember
-from kvorum.datadir.stored_state import newest_snapshot
+from kvorum.datadir.stored_state import newest_snapshot, storage_version
+from kvorum.datadir.v2data import check_no_marker
 from kvorum.datadir.wal_version import V3_5, V3_6, min_etcd_version
 from kvorum.errors import ConfigError
 from kvorum.logs.logger import Logger
@@ -38,8 +33,10 @@ from kvorum.storage.buckets import META, STORAGE_VERSION
 from kvorum.storage.files import Progress
 from kvorum.wal import SnapshotFiles, WalSnapshot, lock_newest, read_wal
 
-Format = Literal["kvorum", "etcd"]
 LOCK_WAIT_S: Final = 1.0
+_WITHOUT_V2_DATA: Final = (
+    "A stock member on this directory would lack it: replace the member, or pass --force"
+)
 
 
 def parse_target_version(text: str, *, lowest: Version = V3_5) -> Version:
@@ -47,7 +44,7 @@ def parse_target_version(text: str, *, lowest: Version = V3_5) -> Version:
 
     Args:
         text: `X.Y`.
-        lowest: The minimum: 3.5 for stock's migration, 3.2 for an export.
+        lowest: The minimum: 3.5 for stock's migration, 3.2 for `--format=etcd`.
 
     Raises:
         ConfigError: With stock's text.
@@ -66,101 +63,73 @@ def parse_target_version(text: str, *, lowest: Version = V3_5) -> Version:
     return version
 
 
-def migrate(
+def prepare_for_stock(
     data_dir: Path,
+    wal_dir: Path,
+    target: Version | None,
     *,
+    force: bool,
     log: Logger,
-    target_version: Version | None = None,
-    force: bool = False,
-    format: Format | None = None,
-    wal_dir: Path | None = None,
-    skip_v2_check: bool = False,
     progress: Progress | None = None,
 ) -> None:
-    """Migrate a stopped member's data directory to another storage version or format.
+    """Do what stock etcd needs to start on the directory, which is usually nothing.
 
     Args:
         data_dir: The data directory.
+        wal_dir: Its WAL directory.
+        target: The etcd version that will run, or None for the cluster's.
+        force: Proceed even if the WAL or the cluster version is too new, or v2 data is missing.
         log: Receives progress messages.
-        target_version: Required without `format`. For "etcd", it is the etcd version that will
-            run, and defaults to the cluster version.
-        force: Proceed even if the WAL or the cluster version is too new.
-        format: The format to convert to, or None to keep the current one.
-        wal_dir: The WAL directory, if it is outside `data_dir`.
-        skip_v2_check: For "kvorum", import despite v2 data and save that to a file.
-        progress: Called with the bytes copied.
+        progress: Called with the bytes converted.
 
     Raises:
-        ConfigError: The member is running or the migration is impossible. Nothing was changed.
+        ConfigError: The member is running, or the migration is impossible.
         CorruptionError: The directory is corrupt.
     """
-    wal_dir = wal_dir or data_dir / "member" / "wal"
+    if target is not None:
+        check_target(target)
+    with StoppedMember(data_dir) as member, member.open_database():
+        if not force:
+            check_no_marker(member.snap_dir, _WITHOUT_V2_DATA)
+    with _keeping_owner(member.snap_dir, wal_dir):
+        was_old = convert_old_data(member.snap_dir, log, progress=progress, lock_wait_s=0)
+        if target is not None:
+            _adopt(data_dir, wal_dir, log)  # the new Raft snapshot is made from the stored members
+            lower_version(data_dir, wal_dir, target, force=force, log=log)
+        elif not was_old:
+            log.info("the data directory is already in etcd's format", path=str(data_dir))
+    for kept in sorted(member.snap_dir.glob("v2-data-*.json")):
+        log.warn("saved v2 data is not restored; it stays in its file", path=str(kept))
+
+
+@contextmanager
+def _keeping_owner(snap_dir: Path, wal_dir: Path) -> Iterator[None]:
     try:
-        _migrate(data_dir, wal_dir, format, target_version, force, skip_v2_check, log, progress)
+        yield
     finally:
         with suppress(FileNotFoundError):
-            chown_to_member(data_dir / "member" / "snap", wal_dir)
+            chown_to_member(snap_dir, wal_dir)
 
 
-def _migrate(
-    data_dir: Path,
-    wal_dir: Path,
-    format: Format | None,
-    target_version: Version | None,
-    force: bool,
-    skip_v2_check: bool,
-    log: Logger,
-    progress: Progress | None,
-) -> None:
-    if format == "kvorum":
-        _import(data_dir, wal_dir, skip_v2_check, log, progress)
-        if target_version is None:
-            return
-    elif format == "etcd" and _kind(data_dir) == "lmdb":
-        export_to_etcd(data_dir, wal_dir, target_version, force=force, log=log, progress=progress)
-        return
-    if target_version is None:
-        if format is None:
-            raise ConfigError('required flag(s) "target-version" not set')
-        log.info("the data directory is already in etcd's format", path=str(data_dir))
-        return
-    _migrate_version(data_dir, wal_dir, target_version, force, log, progress)
-
-
-def _kind(data_dir: Path) -> str:
-    with StoppedMember(data_dir) as member, member.open_database() as file:
-        return file.kind
-
-
-def _import(
-    data_dir: Path, wal_dir: Path, skip_v2_check: bool, log: Logger, progress: Progress | None
-) -> None:
-    options = ImportOptions(
-        data_dir=data_dir, wal_dir=wal_dir, skip_v2_check=skip_v2_check, lock_wait_s=LOCK_WAIT_S
-    )
-    # Even without `db`, there may be a received snapshot to import.
-    if options.database.exists() and _kind(data_dir) == "lmdb":
-        log.info("the data directory is already in Kvorum's format", path=str(data_dir))
-        return
+def _adopt(data_dir: Path, wal_dir: Path, log: Logger) -> None:
     lock = lock_newest(wal_dir, wait_s=LOCK_WAIT_S)
     try:
-        import_from_etcd(options, log, progress=progress)
+        adopt(AdoptionOptions(data_dir=data_dir, wal_dir=wal_dir, lock_wait_s=LOCK_WAIT_S), log)
     finally:
         if lock is not None:
             os.close(lock)
-    if not options.database.exists():
-        StoppedMember(data_dir)  # raises an error that names the missing file
 
 
-def _migrate_version(
+def migrate_storage(
     data_dir: Path,
     wal_dir: Path,
     target: Version,
+    *,
     force: bool,
     log: Logger,
-    progress: Progress | None,
+    progress: Progress | None = None,
 ) -> None:
-    value = None if target < V3_6 else str(target).encode()
+    """Set the storage version. The arguments and errors are those of `prepare_for_stock`."""
     with StoppedMember(data_dir) as member, member.open_database() as file:
         found = storage_version(file.get)
         if found == "3.4":
@@ -180,18 +149,13 @@ def _migrate_version(
                 raise
             log.info("normal migrate failed, trying with force", error=str(error))
             _log_forced(target, log)
-        if file.kind == "bbolt":
-            rows = {key: row for part in file.rows(META.name) for key, row in part}
-            rows.pop(STORAGE_VERSION, None)
-            if value is not None:
-                rows[STORAGE_VERSION] = value
-            remove_temp_files(member.snap_dir)
-            replace_database(
-                write_temp_bolt(file, {META: sorted(rows.items())}, progress), member.database
-            )
-        kind = file.kind
-    if kind == "lmdb":
-        _write_row(member.database, value)
+    with _keeping_owner(member.snap_dir, wal_dir):
+        convert_old_data(member.snap_dir, log, progress=progress, lock_wait_s=0)
+    with Backend.open(member.database, lock_wait_s=LOCK_WAIT_S) as backend:
+        if target < V3_6:
+            backend.delete(META, STORAGE_VERSION)
+        else:
+            backend.put(META, STORAGE_VERSION, str(target).encode())
     log.info("updated storage version", new_storage_version=str(target))
 
 
@@ -223,11 +187,3 @@ def _log_forced(target: Version, log: Logger) -> None:
         log.warn("forcefully cleared storage version")
     else:
         log.warn("forcefully set storage version", storage_version=target.short)
-
-
-def _write_row(database: Path, value: bytes | None) -> None:
-    with Backend.open(database, lock_wait_s=LOCK_WAIT_S) as backend:
-        if value is None:
-            backend.delete(META, STORAGE_VERSION)
-        else:
-            backend.put(META, STORAGE_VERSION, value)

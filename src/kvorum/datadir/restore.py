@@ -31,16 +31,12 @@ from kvorum.logs.logger import Logger
 from kvorum.proto.etcdserver_pb2 import Metadata
 from kvorum.proto.raftpb import ConfState, HardState, Snapshot, SnapshotMetadata
 from kvorum.resolving import resolve
-from kvorum.storage.bulk import copy_database
-from kvorum.storage.environment import MAP_BYTES_DEFAULT
+from kvorum.storage.bulk import COPY_SIZE_FACTOR, check_buckets, copy_database, copy_size
 from kvorum.storage.files import DatabaseFile, Progress
+from kvorum.storage.lmdb import LmdbFile
 from kvorum.wal import SnapshotFiles, Wal, WalSnapshot
 from kvorum.wal.segments import SEGMENT_BYTES
 
-DISK_SPACE_FACTOR: Final = 1.25
-"""The size of the LMDB file relative to its source, since pages are filled differently."""
-ROW_SPACE_FACTOR: Final = 2
-"""And relative to its rows, if each leaves half a page empty."""
 SPARE_BYTES: Final = 16 << 20
 _MIB: Final = 1 << 20
 
@@ -67,8 +63,6 @@ class RestoreOptions:
     """Mark all history up to the bumped revision as compacted, so that watchers that have seen
     revisions beyond the snapshot must list again.
     """
-    map_bytes: int = MAP_BYTES_DEFAULT
-    """The initial size of the new database's memory map."""
 
 
 def restore(
@@ -81,7 +75,7 @@ def restore(
 ) -> None:
     """Create the data directory of a member of a new cluster from a snapshot.
 
-    `before_commit` gets the staged data directory and WAL directory. It may convert them, or raise.
+    `before_commit` gets the staged data directory and WAL directory. It may change them, or raise.
 
     Raises:
         ConfigError: The options conflict with each other, the snapshot or existing files.
@@ -133,8 +127,8 @@ def check_options(options: RestoreOptions, resolve: Resolve = resolve) -> Bootst
 
 def _check_integrity(source: DatabaseFile, options: RestoreOptions) -> None:
     """Reject a file whose integrity cannot be verified, unless `--skip-hash-check` is set."""
-    if source.kind == "lmdb":
-        # An LMDB file never has a trailing hash, so check its structure instead.
+    if isinstance(source, LmdbFile):
+        # A database of a release up to 0.8.0 never has a trailing hash. Check its rows instead.
         problems = source.check()
         if problems:
             raise CorruptionError(
@@ -149,18 +143,15 @@ def _check_integrity(source: DatabaseFile, options: RestoreOptions) -> None:
 
 def check_disk_space(source: DatabaseFile, staging: Staging) -> None:
     """Check for enough disk space first, rather than fill a disk that others use."""
-    size = source.size_bytes * DISK_SPACE_FACTOR
     try:
-        _check_fits(source, staging, size)
+        _check_fits(source, staging, source.size_bytes * COPY_SIZE_FACTOR)
     except ConfigError:
         # Stock's snapshots include their free pages. Only reading all rows tells how many.
-        rows = (row for name in source.bucket_names() for some in source.rows(name) for row in some)
-        row_bytes = sum(len(key) + len(value) for key, value in rows)
-        _check_fits(source, staging, min(size, row_bytes * ROW_SPACE_FACTOR))
+        _check_fits(source, staging, copy_size(source))
 
 
-def _check_fits(source: DatabaseFile, staging: Staging, database_bytes: float) -> None:
-    wanted = {staging.data_place(): int(database_bytes) + SPARE_BYTES}
+def _check_fits(source: DatabaseFile, staging: Staging, database_bytes: int) -> None:
+    wanted = {staging.data_place(): database_bytes + SPARE_BYTES}
     log_place = staging.wal_place()
     # The first WAL segment, and the preallocated next one.
     wanted[log_place] = wanted.get(log_place, 0) + 2 * SEGMENT_BYTES
@@ -189,7 +180,7 @@ def _build(
     log: Logger,
     progress: Progress | None,
 ) -> None:
-    is_hashed = source.kind == "bbolt" and not options.skip_hash_check
+    is_hashed = not (options.skip_hash_check or isinstance(source, LmdbFile))
     with ChecksumVerifier(source.path, skip_last=HASH_BYTES if is_hashed else None) as total:
         try:
             identity = NewIdentity(source, cluster, options.bump_revision)
@@ -202,7 +193,8 @@ def _build(
                 )
                 log.info("marking revision compacted", revision=identity.revision)
             log.info("Trimming membership information from the backend...")
-            copy_database(identity, snap_dir / "db", progress=progress, map_bytes=options.map_bytes)
+            check_buckets(source)
+            copy_database(identity, snap_dir / "db", progress=progress)
         except CorruptionError:
             # A hash mismatch is a more useful error than the first bad page.
             total.check()

@@ -64,7 +64,7 @@ def snapshot_status(path: Path, *, progress: Progress | None = None) -> Snapshot
         problems = database.check()
         if problems:
             raise IntegrityError(problems)
-        is_hashed = database.kind == "bbolt" and has_hash(path)
+        is_hashed = has_hash(path)
         with ChecksumVerifier(path, skip_last=HASH_BYTES if is_hashed else None) as checksum:
             try:
                 status = _summed(database, progress)

@@ -10,7 +10,6 @@ from pathlib import Path
 from typing import Self
 
 from kvorum.errors import ConfigError
-from kvorum.storage.bbolt import BoltFile, is_bolt
 from kvorum.storage.dirlock import FileLock
 from kvorum.storage.files import DatabaseFile, open_database
 
@@ -23,17 +22,13 @@ class StoppedMember:
         database: The path of the database.
     """
 
-    def __init__(
-        self, data_dir: Path, *, read_only: bool = False, snap_dir: Path | None = None
-    ) -> None:
+    def __init__(self, data_dir: Path, *, read_only: bool = False) -> None:
         """Acquire the lock without waiting. With `read_only`, the disk need not be writable.
-
-        `snap_dir` is the pinned path of `member/snap`, if the caller has one.
 
         Raises:
             ConfigError: The database is missing, cannot be opened, or is in use.
         """
-        self.snap_dir = snap_dir or data_dir / "member" / "snap"
+        self.snap_dir = data_dir / "member" / "snap"
         self.database = self.snap_dir / "db"
         try:
             self._lock = FileLock(self.database, wait_s=0, create=False, shared=read_only)
@@ -57,9 +52,7 @@ class StoppedMember:
             ConfigError: The file is not a database.
             CorruptionError: The file is corrupt.
         """
-        if is_bolt(self.database):
-            return BoltFile.open(self.database, lock=False)  # we already hold the lock
-        return open_database(self.database)
+        return open_database(self.database, lock=False)  # we already hold the lock
 
     def __enter__(self) -> Self:
         return self

@@ -1,4 +1,4 @@
-"""Read-only access to a database file of either format: Kvorum's LMDB or stock etcd's bbolt.
+"""Read-only access to a database file in bbolt's format, or in the LMDB of releases up to 0.8.0.
 
 Files from users, such as backups or copied data directories, are opened with `open_database`. It
 detects the format and validates everything that it reads.
@@ -9,16 +9,17 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator
 from pathlib import Path
 from types import TracebackType
-from typing import Final, Literal, Protocol, Self
+from typing import Final, Protocol, Self
 
 from kvorum.errors import ConfigError
+from kvorum.storage.bbolt import BoltFile, is_bolt
+from kvorum.storage.lmdb import LmdbFile, is_lmdb
 
 Row = tuple[bytes, bytes]
 Progress = Callable[[int, int], None]
 """Called with `(bytes done, total bytes)`, at most once every few MiB."""
 
-_HEAD_BYTES: Final = 64 * 1024 + 64
-"""Enough for the second meta page of a file with the largest pages."""
+_HEAD_BYTES: Final = 64 * 1024
 _LOOKS_LIKE: Final = (
     (b"\x1f\x8b", "a gzip file; decompress it first"),
     (b"\x28\xb5\x2f\xfd", "a zstd file; decompress it first"),
@@ -42,9 +43,6 @@ class DatabaseFile(Protocol):
     path: Path
     size_bytes: int
     """Up to bbolt's high-water mark or LMDB's last page, free pages included."""
-
-    @property
-    def kind(self) -> Literal["lmdb", "bbolt"]: ...
 
     def bucket_names(self) -> list[bytes]:
         """Return the bucket names, sorted."""
@@ -80,23 +78,18 @@ class DatabaseFile(Protocol):
     ) -> None: ...
 
 
-def open_database(path: Path) -> DatabaseFile:
-    """Open a database file read-only.
+def open_database(path: Path, *, lock: bool = True) -> DatabaseFile:
+    """Open a database file read-only. For `lock`, see `BoltFile.open`.
 
     Raises:
         ConfigError: the file is missing, unreadable, or not a database.
         CorruptionError: the database is corrupt.
     """
-    from kvorum.storage import bbolt, lmdb_file, lmdb_open  # noqa: PLC0415 - they know this module
-    from kvorum.storage.bbolt.format import HEADER_BYTES, has_magic  # noqa: PLC0415
-
     head = _read_head(path)
-    # A value in a bbolt file may have LMDB's magic number where a second meta page would be.
-    if lmdb_file.is_lmdb(head) and not has_magic(head[HEADER_BYTES:]):
-        return lmdb_file.LmdbFile.open(path)
-    if bbolt.is_bolt(path):
-        return bbolt.BoltFile.open(path)
-    lmdb_open.refuse_format_3(path)
+    if is_lmdb(path):
+        return LmdbFile(path)
+    if is_bolt(path):
+        return BoltFile.open(path, lock=lock)
     raise NotADatabaseError(
         f"{path} is not an etcd database: expected a snapshot, or a copy of member/snap/db"
         f" written by Kvorum or stock etcd; it looks like {_looks_like(head)}"

@@ -47,18 +47,14 @@ def working(title: str) -> Iterator[Work]:
             raise CommandError(Exit.ERROR, describe(error)) from error
 
 
-def wait_until_free(call: Context, database: Path, *, to_read: bool = False) -> None:
-    """Wait up to `--timeout` for a member to release the database. Does not fail on timeout.
+def wait_until_free(call: Context, database: Path) -> None:
+    """Wait up to `--timeout` for a member to release the database. Does not fail on timeout."""
+    from kvorum.datadir.inputs import is_in_use  # noqa: PLC0415 - help needs none of it
 
-    With `to_read`, do not wait for a Kvorum member, whose database allows concurrent readers.
-    """
-    from kvorum.datadir.inputs import is_in_use, is_locked_by_stock  # noqa: PLC0415 - help needs none of it
-
-    is_taken = is_locked_by_stock if to_read else is_in_use
     limit_s = call.get_int("timeout") / NS_PER_S or math.inf
     started_s = monotonic()
     with suppress(OSError):  # opening the file will report the error
-        while is_taken(database) and monotonic() - started_s < limit_s:
+        while is_in_use(database) and monotonic() - started_s < limit_s:
             sleep(POLL_S)
 
 

@@ -5,8 +5,8 @@ from __future__ import annotations
 import shutil
 from pathlib import Path
 
+from kvorum.datadir.adoption import AdoptionOptions, check_membership
 from kvorum.datadir.hashkv import file_hash_kv
-from kvorum.datadir.import_etcd import ImportOptions, check_membership
 from kvorum.datadir.stock_membership import MembershipError, read_v2_data
 from kvorum.datadir.stopped import StoppedMember
 from kvorum.datadir.verify import verify_data_dir
@@ -45,7 +45,7 @@ def check_data_dir(data_dir: Path, wal_dir: Path | None) -> Findings:
     yield Finding(Severity.OK, Check.FILES, target, "consistent", text)
     wal_dir = wal_dir or data_dir / "member" / "wal"
     try:
-        check_membership(ImportOptions(data_dir=data_dir, wal_dir=wal_dir))
+        check_membership(AdoptionOptions(data_dir=data_dir, wal_dir=wal_dir))
     except MembershipError as error:
         text, fix = f"Kvorum does not start on it: {error.problem}", f"{error.advice}."
         yield Finding(Severity.PROBLEM, Check.STORED_MEMBERS, target, "mismatch", text, fix)

@@ -17,11 +17,9 @@ from kvorum.ops.upgrade import runtime
 from kvorum.ops.upgrade.image import is_kvorum_image
 from kvorum.ops.upgrade.kubeadm import CONFIG_MAP, Kubeadm, edit_by_hand
 from kvorum.ops.upgrade.process_lookup import find_process
-from kvorum.storage.bbolt import is_bolt
-from kvorum.storage.lmdb_file import is_lmdb
+from kvorum.storage.lmdb import is_lmdb
 
 _TARGET = "this node"
-_HEAD_BYTES = 64 * 1024
 
 
 async def check_node(client: Client, view: ClusterView, manifest: Path) -> list[Finding]:
@@ -50,20 +48,15 @@ def check_copies(manifest: Path) -> Findings:
 
 
 def check_image_and_data(pod: StaticPod | None) -> Findings:
-    """Yield a problem if a Pod that is down has stock's image, and Kvorum's database."""
+    """Yield a problem if a Pod that is down has stock's image, and an unconverted database."""
     if pod is None or (data_dir := pod.host_path("data-dir")) is None:
         return
-    try:
-        with (path := data_dir / "member" / "snap" / "db").open("rb") as database:
-            head = database.read(_HEAD_BYTES)
-    except OSError:
-        return
-    if is_bolt(path) or not is_lmdb(head) or is_kvorum_image(pod.image):
+    if not is_lmdb(data_dir / "member" / "snap" / "db") or is_kvorum_image(pod.image):
         return
     known = [name for name in runtime.list_images() if KVORUM in name]
     text = (
-        f"{pod.path} names stock etcd ({pod.image}), which cannot open Kvorum's database in"
-        f" {data_dir}"
+        f"{pod.path} names stock etcd ({pod.image}), which cannot open the database of Kvorum"
+        f" 0.8.0 or earlier in {data_dir}"
     )
     fix = (
         f"Set `image:` there back to {' or '.join(known) or 'the image of Kvorum'}, and leave the"

@@ -47,7 +47,7 @@ def replay_copy(survivor: Survivor, entries: Sequence[Entry], data_dir: Path) ->
 
 
 def apply_wal(survivor: Survivor, data_dir: Path, wal_dir: Path) -> None:
-    """Remove the other members and apply the whole WAL. The directory ends in Kvorum's format."""
+    """Remove the other members and apply the whole WAL."""
     version = EMULATED_MINORS[-1]
     if survivor.cluster_version:
         version = max(DEFAULT_SERVER_VERSION, survivor.cluster_version).short

@@ -27,7 +27,7 @@ def hash_kv(call: Context) -> None:
     check_format(form)
     path = Path(call.args[0])
     with working("Hashing"):
-        wait_until_free(call, path, to_read=True)
+        wait_until_free(call, path)
         found = file_hash_kv(path, call.get_int("rev"))
     numbers = (found.hash, found.hash_revision, found.compact_revision)
     print_result(

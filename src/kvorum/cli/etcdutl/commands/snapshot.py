@@ -96,7 +96,7 @@ def restore_flags(*, data_dir_required: bool) -> Callable[[Callable[..., Any]], 
             "initial-memory-map-size",
             UINT64,
             0,
-            "initial size of the database's memory map in bytes (0 means the default)",
+            "no effect: the memory map grows with the database",
         ),
         flag(
             "mark-compacted",
@@ -139,7 +139,6 @@ def run_restore(call: Context) -> None:
     """Restore a snapshot to a new data directory."""
     from kvorum.datadir.restore import RestoreOptions  # noqa: PLC0415 - help needs none of it
     from kvorum.datadir.restore import restore as restore_snapshot  # noqa: PLC0415
-    from kvorum.storage.environment import MAP_BYTES_DEFAULT  # noqa: PLC0415
 
     if len(call.args) != 1:
         raise bad_args("snapshot restore requires exactly one argument")
@@ -155,7 +154,6 @@ def run_restore(call: Context) -> None:
         skip_hash_check=call.get_bool("skip-hash-check"),
         bump_revision=call.get_int("bump-revision"),
         mark_compacted=call.get_bool("mark-compacted"),
-        map_bytes=call.get_int("initial-memory-map-size") or MAP_BYTES_DEFAULT,
     )
     with working("Restoring") as work:
         restore_snapshot(options, work.log, work.bar.report)

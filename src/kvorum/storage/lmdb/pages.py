@@ -1,9 +1,7 @@
 """A validating reader of LMDB pages.
 
-liblmdb trusts its pages: a wrong length makes it read outside the map and crash (SIGSEGV, SIGBUS).
-That is acceptable for a member's own locked file, but not for a copy. So this reader checks IDs,
-flags, counts, offsets, lengths and key order, and raises a CorruptionError with the offset. The
-file is mapped read-only.
+LMDB has no checksums. So this reader checks IDs, flags, counts, offsets, lengths and key order, and
+raises a CorruptionError with the offset. The file is mapped read-only.
 
     file      pages 0 and 1 are meta pages; the one with the higher transaction id is valid
     page      id u64, pad u16, flags u16, lower u16, upper u16 (overflow: count u32); 16 bytes
@@ -13,16 +11,21 @@ file is mapped read-only.
               flag 2: the value is the root of a table (only in the main table)
     table     pad u32, flags u16, depth u16, branch, leaf and overflow pages, entries, root: 5 u64
 
-Cost: 0.5 to 0.7 µs a row; liblmdb's cursor takes 0.3.
+That is data format 1. Release 0.1.0 wrote format 3 under `LMDB_DEFAULT_LIB_VERSION=1`. There a
+transaction ID follows the page's ID, offsets count from the end of the header, and keys are padded
+to an even length.
 
-Source: LMDB 0.9 mdb.c (MDB_page, MDB_node, MDB_db, MDB_meta), 64-bit little-endian layout.
+Cost: 0.5 to 0.7 µs a row.
+
+Source: LMDB 0.9 mdb.c (MDB_page, MDB_node, MDB_db, MDB_meta), 64-bit little-endian layout;
+format 3 from files of py-lmdb 3.0.
 """
 
 from __future__ import annotations
 
 import mmap
 import os
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from functools import lru_cache
 from pathlib import Path
 from struct import Struct
@@ -31,11 +34,9 @@ from typing import Final, NamedTuple, NoReturn
 from kvorum.errors import CorruptionError
 
 MAGIC: Final = b"\xde\xc0\xef\xbe"
-MAGIC_OFFSET: Final = 16
 PAGE_BYTES_MIN: Final = 512
 PAGE_BYTES_MAX: Final = 64 * 1024
 DEPTH_MAX: Final = 32  # CURSOR_STACK of liblmdb
-VALUE_BYTES_MAX: Final = (1 << 32) - 1
 
 BRANCH: Final = 0x01
 LEAF: Final = 0x02
@@ -47,23 +48,26 @@ BIG_VALUE: Final = 0x01
 SUB_TABLE: Final = 0x02
 EMPTY_ROOT: Final = (1 << 64) - 1
 META_PAGES: Final = 2
-DATA_VERSION: Final = 1
 
-_HEAD = Struct("<QHHHH")
-_OVERFLOW_HEAD = Struct("<QHHI")
+_HEADS: Final = {1: Struct("<Q2xHHH"), 3: Struct("<Q10xHHH")}
+"""A page's ID, flags, and lower and upper bound, by data format."""
 _META = Struct("<IIQQ48s48sQQ")
 _TABLE = Struct("<IHH5Q")
 _NODE = Struct("<HHHH")
 _U64 = Struct("<Q")
-HEAD_BYTES: Final = _HEAD.size
+HEAD_BYTES: Final = _HEADS[1].size
 NODE_BYTES: Final = _NODE.size
 TABLE_BYTES: Final = _TABLE.size
-assert HEAD_BYTES == _OVERFLOW_HEAD.size == 16
 assert TABLE_BYTES == 48
 
 ADVICE: Final = "the file is corrupt or truncated; use another copy or backup"
 
 _pointers_of = lru_cache(maxsize=4096)(lambda count: Struct(f"<{count}H").unpack_from)
+
+
+def has_magic(page: bytes, data_format: int) -> bool:
+    """Return whether a page starts as the meta pages of a data format do."""
+    return page.startswith(MAGIC, _HEADS[data_format].size)
 
 
 class Table(NamedTuple):
@@ -76,19 +80,14 @@ class Table(NamedTuple):
 
 
 class Pages:
-    """The pages of one file at one transaction.
-
-    Args:
-        path: the file.
-        transaction: the transaction ID, which the caller has pinned; None for the newest.
+    """The pages of one file at its newest transaction.
 
     Raises:
         CorruptionError: there is no valid meta page.
-        LookupError: the meta page of `transaction` has been overwritten.
         OSError: the file cannot be opened.
     """
 
-    def __init__(self, path: Path, transaction: int | None = None) -> None:
+    def __init__(self, path: Path) -> None:
         self.path = path
         fd = os.open(path, os.O_RDONLY | os.O_CLOEXEC)
         try:
@@ -98,8 +97,11 @@ class Pages:
             self._map = mmap.mmap(fd, self._length, prot=mmap.PROT_READ)
         finally:
             os.close(fd)
+        self._format = 3 if has_magic(self._map[:PAGE_BYTES_MIN], 3) else 1
+        self._head = _HEADS[self._format]
+        self._origin, self._key_padding = (self._head.size, 1) if self._format == 3 else (0, 0)
         try:
-            self._read_metas(transaction)
+            self._read_metas()
         except BaseException:
             self._map.close()
             raise
@@ -112,22 +114,16 @@ class Pages:
 
     # Meta pages.
 
-    def _read_metas(self, wanted: int | None) -> None:
+    def _read_metas(self) -> None:
         size, table, pages_count, transaction = self._meta(0, 0)
         if size & (size - 1) or not PAGE_BYTES_MIN <= size <= PAGE_BYTES_MAX:
             self.damaged(HEAD_BYTES, f"pages of {size} bytes")
         other = self._meta(1, size)
         if other[0] != size:
             self.damaged(size, f"pages of {other[0]} bytes, but page 0 says {size}")
-        if wanted is None:
-            if other[3] > transaction:
-                _, table, pages_count, transaction = other
-        elif other[3] == wanted:
-            _, table, pages_count, transaction = other
-        elif transaction != wanted:
-            raise LookupError(f"no meta page of transaction {wanted}")
+        if other[3] > transaction:
+            _, table, pages_count, _ = other
         self.page_bytes = size
-        self.transaction = transaction
         self.pages_count = pages_count
         self.size_bytes = pages_count * size
         if pages_count < META_PAGES:
@@ -135,32 +131,18 @@ class Pages:
         self.present_count = min(pages_count, self._length // size)
         self.main = self.table(table, 0, META_PAGES)
 
-    def is_intact(self) -> bool:
-        """Return whether the meta page is unchanged, so that it was read consistently."""
-        at = self.transaction % META_PAGES
-        try:
-            size, raw, count, transaction = self._meta(at, at * self.page_bytes)
-            return (size, self.table(raw, 0, META_PAGES), count, transaction) == (
-                self.page_bytes,
-                self.main,
-                self.pages_count,
-                self.transaction,
-            )
-        except CorruptionError:
-            return False
-
     def _meta(self, number: int, offset: int) -> tuple[int, bytes, int, int]:
         """Return a meta page's page size, main table, page count and transaction ID."""
-        if offset + HEAD_BYTES + _META.size > self._length:
+        if offset + self._head.size + _META.size > self._length:
             self.damaged(offset, f"meta page {number} is missing")
-        page_id, _, flags, _, _ = _HEAD.unpack_from(self._map, offset)
+        page_id, flags, _, _ = self._head.unpack_from(self._map, offset)
         magic, version, _, _, free, main, last, transaction = _META.unpack_from(
-            self._map, offset + HEAD_BYTES
+            self._map, offset + self._head.size
         )
         if page_id != number or flags & KIND_BITS != META or magic.to_bytes(4, "little") != MAGIC:
             self.damaged(offset, f"page {number} is not a meta page")
-        if version != DATA_VERSION:
-            self.damaged(offset, f"version {version} of the format; this program knows 1")
+        if version != self._format:
+            self.damaged(offset, f"version {version} of the format; this program knows 1 and 3")
         return int.from_bytes(free[:4], "little"), main, last + 1, transaction
 
     def table(self, raw: bytes, page: int, offset: int) -> Table:
@@ -183,13 +165,14 @@ class Pages:
         if not META_PAGES <= number < self.present_count:
             self._missing(number)
         page = self._map[base : base + size]
-        page_id, _, flags, lower, upper = _HEAD.unpack_from(page)
+        page_id, flags, lower, upper = self._head.unpack_from(page)
         if page_id != number or flags & KIND_BITS != kind:
             self.damaged(base, f"page {number} says it is page {page_id} with flags {flags:#x}")
-        if not HEAD_BYTES < lower <= upper <= size or lower & 1:
+        page, first = page[self._origin :], self._head.size - self._origin
+        if not first < lower <= upper <= len(page) or lower & 1:
             self.damaged(base, f"page {number} says {lower} and {upper} are its bounds")
-        pointers: tuple[int, ...] = _pointers_of((lower - HEAD_BYTES) >> 1)(page, HEAD_BYTES)
-        if min(pointers) < upper or max(pointers) > size - NODE_BYTES:
+        pointers: tuple[int, ...] = _pointers_of((lower - first) >> 1)(page, first)
+        if min(pointers) < upper or max(pointers) > len(page) - NODE_BYTES:
             self.damaged(base, f"page {number} points outside itself")
         return page, pointers
 
@@ -205,14 +188,14 @@ class Pages:
         if len(raw) != _U64.size:
             self.damaged(holder * self.page_bytes, f"page {holder} has a broken reference")
         (number,) = _U64.unpack(raw)
-        base = number * self.page_bytes
-        count = (HEAD_BYTES + length + self.page_bytes - 1) // self.page_bytes
+        base, head_bytes = number * self.page_bytes, self._head.size
+        count = (head_bytes + length + self.page_bytes - 1) // self.page_bytes
         if number < META_PAGES or number + count > self.present_count:
             self._missing(number + count - 1)
-        page_id, _, flags, found = _OVERFLOW_HEAD.unpack_from(self._map, base)
-        if page_id != number or flags & KIND_BITS != OVERFLOW or found < count:
+        page_id, flags, low, high = self._head.unpack_from(self._map, base)
+        if page_id != number or flags & KIND_BITS != OVERFLOW or low | high << 16 < count:
             self.damaged(base, f"page {number} should begin a value of {length} bytes")
-        return self._map[base + HEAD_BYTES : base + HEAD_BYTES + length]
+        return self._map[base + head_bytes : base + head_bytes + length]
 
     def children(self, number: int) -> tuple[list[bytes], list[int]]:
         """Return a branch page's keys (the first is empty) and child pages."""
@@ -237,16 +220,17 @@ class Pages:
             CorruptionError: the page is corrupt, or its first key does not follow `previous`.
         """
         page, pointers = self.page(number, LEAF)
-        size = len(page)
+        size, padding = self.page_bytes, self._key_padding
         rows = []
         for pointer in pointers:
             low, high, flags, key_bytes = _NODE.unpack_from(page, pointer)
             start = pointer + NODE_BYTES
             value_at = start + key_bytes
             key = page[start:value_at]
+            value_at += key_bytes & padding
             if not flags or flags == node_flag:
                 end = value_at + low + (high << 16)
-                if end > size:
+                if end > len(page):
                     self.damaged(number * size, f"page {number} has a value that is too long")
                 value = page[value_at:end]
             elif flags == BIG_VALUE and not node_flag:
@@ -258,30 +242,6 @@ class Pages:
             previous = key
             rows.append((key, value))
         return rows
-
-    # File order.
-
-    def next_leaf(self, number: int, pages_max: int) -> tuple[int, int]:
-        """Find a leaf among the next pages of a file that has no free ones.
-
-        Returns:
-            Its number, or 0 if there is none within `pages_max`; and the page to continue at.
-        """
-        end = min(number + pages_max, self.present_count)
-        while number < end:
-            head: tuple[int, int, int, int]
-            head = _OVERFLOW_HEAD.unpack_from(self._map, number * self.page_bytes)
-            kind = head[2] & KIND_BITS
-            if kind == LEAF:
-                return number, number + 1
-            number += max(1, head[3]) if kind == OVERFLOW else 1
-        return 0, number
-
-    def first_key(self, number: int) -> bytes:
-        """Return the first key of a leaf page."""
-        page, pointers = self.page(number, LEAF)
-        start = pointers[0] + NODE_BYTES
-        return page[start : start + _NODE.unpack_from(page, pointers[0])[3]]
 
     # Trees.
 
@@ -312,16 +272,10 @@ class Pages:
 
 
 class ForwardCursor:
-    """Looks up ascending keys in a table, reading each leaf once.
+    """Looks up ascending keys in a table, reading each leaf once."""
 
-    Args:
-        pages: the file. It may be replaced with a longer map of the same file.
-        leaves_from: returns the table's leaves, from one that is not after a key.
-    """
-
-    def __init__(self, pages: Pages, leaves_from: Callable[[bytes], Iterator[int]]) -> None:
-        self.pages = pages
-        self._leaves_from = leaves_from
+    def __init__(self, pages: Pages, table: Table) -> None:
+        self._pages, self.table = pages, table
         self._leaves: Iterator[int] | None = None
         self._rows: dict[bytes, bytes] = {}
         self._last = b""
@@ -329,9 +283,9 @@ class ForwardCursor:
 
     def get(self, key: bytes) -> bytes | None:
         if self._leaves is None:
-            self._leaves = self._leaves_from(key)
+            self._leaves = self._pages.leaves(self.table, key)
         while key > self._last and (number := next(self._leaves, 0)):
-            rows = self.pages.leaf(number, self._last)
+            rows = self._pages.leaf(number, self._last)
             self._rows, self._last = dict(rows), rows[-1][0]
         value = self._rows.get(key)
         if value is not None:

@@ -1,25 +1,16 @@
-"""Exports a stopped member's data directory, in place, to stock etcd's format (LMDB to bbolt).
+"""Lowers the versions in a stopped member's data directory, so that an older etcd starts on it.
 
-etcd up to 3.5 reads the membership from the Raft snapshot, so a new one is written at the
-database's consistent index. An older etcd then never has to read the WAL entries that the emulated
-version wrote. The steps, and the state that a crash after each leaves:
-
-    1. Write and fsync the bbolt file `db.tmp.migrating`.
-       State: Kvorum's format, unchanged.
-    2. Raise the WAL's commit index to the consistent index, write the Raft snapshot, and record it
-       in the WAL.
-       State: Kvorum's format, with one more Raft snapshot.
-    3. Rename the bbolt file to `db`.
-       State: etcd's format.
-
-Before step 3 Kvorum starts with all data; after it, stock etcd does.
+etcd up to 3.5 reads the membership and the cluster version from the Raft snapshot, so a new one is
+written at the database's consistent index. An older etcd then never has to read the WAL entries
+that the emulated version wrote. The database changes last, in one commit, so an interrupted run
+can be repeated.
 
 Stock etcd does not run below the stored cluster version. In a single-member cluster that version is
-lowered in place. In a larger cluster it must be lowered through Raft, so the export fails unless
+lowered in place. In a larger cluster it must be lowered through Raft, so this fails unless
 forced. If a downgrade is enabled, the version and the downgrade info are left unchanged, and etcd
 3.5 or later starts on that basis.
 
-Used by `etcdutl migrate` and `kvorum.embed.export_on_stop`.
+Used by `etcdutl migrate` and `kvorum restore --for-stock`.
 
 Source: docs/facts/disk.md, "WAL replay", "v2 store", "Buckets" and "Storage
 versions"; stock's startup errors checked with 3.4.23 and 3.5.1.
@@ -29,14 +20,11 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 from pathlib import Path
-from typing import Final
 
-from kvorum.clock import monotonic_s
 from kvorum.cluster.members import Cluster
 from kvorum.cluster.store import MembershipStore
 from kvorum.cluster.versions import LOWERED_FIRST_SINCE
-from kvorum.datadir.bolt_file import replace_database, write_temp_bolt
-from kvorum.datadir.import_etcd import remove_temp_files, storage_version
+from kvorum.datadir.adoption import replace_rows
 from kvorum.datadir.stock_membership import MemoryBuckets
 from kvorum.datadir.stopped import StoppedMember
 from kvorum.datadir.stored_state import (
@@ -45,15 +33,15 @@ from kvorum.datadir.stored_state import (
     index_of,
     missing_wal_error,
     newest_snapshot,
+    storage_version,
 )
-from kvorum.datadir.v2data import MARKER, check_no_marker
 from kvorum.datadir.wal_version import V3_5, V3_6, min_etcd_version
 from kvorum.errors import ConfigError
 from kvorum.logs.logger import Logger
-from kvorum.mvcc import saved_index
 from kvorum.proto.etcdserver_pb2 import Metadata
 from kvorum.proto.raftpb import HardState, Snapshot, SnapshotMetadata
 from kvorum.proto.versions import NEWEST_STOCK, OLDEST_STOCK, Version, parse_version
+from kvorum.storage import Backend
 from kvorum.storage.buckets import (
     CLUSTER,
     CLUSTER_VERSION,
@@ -67,13 +55,9 @@ from kvorum.storage.buckets import (
     TERM,
     Bucket,
 )
-from kvorum.storage.files import DatabaseFile, Progress, Row
+from kvorum.storage.files import DatabaseFile, Row
 from kvorum.wal import SnapshotFiles, Wal, WalContents, WalSnapshot
 from kvorum.wal.segments import list_segments
-
-_WITHOUT_V2_DATA: Final = (
-    "A stock member on this directory would lack it: replace the member, or pass --force"
-)
 
 
 @dataclass(slots=True)
@@ -90,69 +74,41 @@ class OpenedParts:
     snapshot: Snapshot | None
 
 
-def export_to_etcd(
-    data_dir: Path,
-    wal_dir: Path,
-    target: Version | None,
-    *,
-    force: bool,
-    log: Logger,
-    progress: Progress | None,
-    snap_dir: Path | None = None,
+def lower_version(
+    data_dir: Path, wal_dir: Path, target: Version, *, force: bool, log: Logger
 ) -> None:
-    """Convert a stopped member's data directory in place to stock etcd's format.
+    """Prepare a data directory for the etcd version `target`.
 
     Args:
-        data_dir: A data directory in Kvorum's format.
+        data_dir: A directory that a Kvorum member or Kvorum's restore wrote last.
         wal_dir: Its WAL directory.
-        target: The etcd version that will run on it. Defaults to the cluster version.
+        target: The etcd version that will run on it.
         force: Lower the cluster version even in a multi-member cluster, and ignore WAL entries that
             `target` does not support.
         log: Receives progress messages.
-        progress: Called with the bytes written.
-        snap_dir: The pinned path of its `member/snap`, if a member exports its own files.
 
     Raises:
-        ConfigError: The directory is in use or cannot be exported. Nothing was changed.
+        ConfigError: The directory is in use or cannot be lowered. Nothing was changed.
         CorruptionError: The directory is corrupt.
     """
-    started_s = monotonic_s()
-    with StoppedMember(data_dir, snap_dir=snap_dir) as member, member.open_database() as source:
-        if not force:
-            check_no_marker(member.snap_dir, _WITHOUT_V2_DATA)
-        remove_temp_files(member.snap_dir)
+    target = check_target(target)
+    with StoppedMember(data_dir) as member, member.open_database() as source:
         opened = open_parts(source, member.snap_dir, wal_dir)
-        try:
-            version = _target(opened.cluster, target)
-            log.info(
-                "exporting the data directory to etcd's format: the database is rewritten as "
-                "bbolt and then replaced atomically",
-                path=str(member.database),
-                size_bytes=source.size_bytes,
-                target_version=version.short,
-                consistent_index=opened.index,
-            )
-            _check_wal(opened, version, force, log)
-            lowers = _lower_cluster_version(opened.cluster, version, force, log)
-            replaced = {
-                CLUSTER: _cluster_rows(opened, version, lowers),
-                META: _meta_rows(opened, version),
-            }
-            beside = write_temp_bolt(source, replaced, progress)
+        with opened.wal:
+            _check_wal(opened, target, force, log)
+            lowers = _lower_cluster_version(opened.cluster, target, force, log)
+            cluster_rows = _cluster_rows(opened, target, lowers)
+            meta_rows = _meta_rows(opened, target)
             write_snapshot(opened)
-        finally:
-            opened.wal.close()
-        replace_database(beside, member.database)
-        for name in ("db-lock", saved_index.NAME, MARKER):
-            member.database.with_name(name).unlink(missing_ok=True)
-        for kept in sorted(member.snap_dir.glob("v2-data-*.json")):
-            log.warn("saved v2 data is not restored; it stays in its file", path=str(kept))
-        log.info(
-            "exported the data directory to etcd's format",
-            path=str(member.database),
-            size_bytes=member.database.stat().st_size,
-            took=f"{monotonic_s() - started_s:.3f}s",
-        )
+    with Backend.open(member.database, lock_wait_s=0) as backend:
+        replace_rows(backend, CLUSTER, cluster_rows)
+        replace_rows(backend, META, meta_rows)
+        if target < V3_5 and backend.stamp is None:
+            # etcd before 3.5 does not update these, and a later one would trust the stale values.
+            # A Kvorum member does without them only in a file that it has yet to adopt.
+            backend.delete(META, TERM)
+            backend.delete(META, CONF_STATE)
+    log.info("prepared the data directory", path=str(data_dir), target_version=target.short)
 
 
 def open_parts(source: DatabaseFile, snap_dir: Path, wal_dir: Path) -> OpenedParts:
@@ -188,10 +144,8 @@ def open_parts(source: DatabaseFile, snap_dir: Path, wal_dir: Path) -> OpenedPar
     return OpenedParts(source, wal, contents, files, cluster, index, snapshot)
 
 
-def _target(cluster: Cluster, target: Version | None) -> Version:
-    """Validate the target version, or derive it from the cluster version."""
-    if target is None:
-        return min(max((cluster.version or V3_5).cluster, OLDEST_STOCK), NEWEST_STOCK)
+def check_target(target: Version) -> Version:
+    """Return the cluster version of `target`. Raises ConfigError if it is not supported."""
     if target < OLDEST_STOCK:
         raise ConfigError(
             f'target version "{target.short}" not supported. Minimal "{OLDEST_STOCK.short}"'
@@ -236,7 +190,7 @@ def _lower_cluster_version(cluster: Cluster, target: Version, force: bool, log: 
             f"the cluster is at version {version.short}, and etcd {target.short} does not run in "
             f"it: its {count} members must agree on lowering it, by `etcdctl downgrade enable "
             f"{target.short}` while they run{follow}. If all members are stopped and will all be "
-            "exported before any is started, --force lowers it here"
+            "migrated before any is started, --force lowers it here"
         )
     log.info("lowering the cluster version", from_=version.short, to=target.short, members=count)
     cluster.set_version(target)
@@ -259,10 +213,6 @@ def _meta_rows(opened: OpenedParts, target: Version) -> list[Row]:
     elif parse_version(storage_version(opened.source.get)) > target:
         # Stock etcd does not start on a storage version above its own.
         rows[STORAGE_VERSION] = str(target).encode()
-    if target < V3_5:
-        # etcd before 3.5 would not update these, and a later version would trust stale values.
-        rows.pop(TERM, None)
-        rows.pop(CONF_STATE, None)
     return sorted(rows.items())
 
 

@@ -1,18 +1,11 @@
-"""Imports a stock etcd data directory in place (bbolt to LMDB), before the member opens it.
+"""Checks and repairs a data directory that another program wrote last, before a member opens it.
 
-The WAL and the Raft snapshots have the same format in both; only `member/snap/db` differs. The
-import is atomic:
+That program is usually stock etcd, or a restore. It leaves the database without a stamp. Stock
+does not keep the rows of the membership, `term` and `confState` current, and Kvorum relies on them.
+So they are derived from the WAL and the Raft snapshot, and written in one commit with the stamp.
 
-    1. Write `db.tmp.adopting`. Nothing that stock etcd wrote is changed.
-    2. fsync it.
-    3. Rename it to `db`. The directory is now in Kvorum's format.
-
-After a crash before step 3, stock etcd still starts, and deletes the temporary file as one of its
-own. Everything that could make Kvorum's startup fail is checked before step 1, so a directory that
-Kvorum cannot serve stays in etcd's format.
-
-A stock member that waits for the flock on the old database gets it on an unlinked file. It cannot
-proceed while the caller holds the WAL lock: see `import_from_etcd`.
+Everything that could make Kvorum's startup fail is checked first, so a directory that Kvorum cannot
+serve stays unchanged. Stock etcd starts on the directory before and after that commit.
 
 Source: docs/facts/disk.md, "Data directory", "Buckets", "Stored membership" and "Storage
 versions".
@@ -21,35 +14,34 @@ versions".
 from __future__ import annotations
 
 import os
-from collections.abc import Callable
 from dataclasses import dataclass
 from pathlib import Path
-from typing import Final
 
-from kvorum.clock import monotonic_s
 from kvorum.cluster.ids import hex_id
 from kvorum.cluster.store import MembershipReader
 from kvorum.cluster.versions import check_not_downgraded
 from kvorum.datadir.stock_membership import MemoryBuckets, StockState, read_raft_log, read_state
 from kvorum.datadir.stored_state import (
+    TEMP_PREFIX,
     check_indexes,
     encode_conf_state,
     index_of,
     missing_database_error,
     missing_wal_error,
     newest_snapshot,
+    remove_temp_files,
+    storage_version,
 )
-from kvorum.durable import discard, fsync_directory
+from kvorum.durable import fsync_directory, fsync_file
 from kvorum.errors import ConfigError, CorruptionError, DecodeError
 from kvorum.logs.logger import Logger
 from kvorum.pinned import replace_own
 from kvorum.proto.etcdserver_pb2 import Metadata
 from kvorum.proto.raftpb import Entry, Snapshot
 from kvorum.proto.versions import Version
-from kvorum.storage.backend import LOCK_WAIT_S
+from kvorum.storage.backend import LOCK_WAIT_S, Backend
 from kvorum.storage.bbolt import BoltFile, is_bolt
 from kvorum.storage.buckets import (
-    BUCKETS,
     CLUSTER,
     CLUSTER_VERSION,
     CONF_STATE,
@@ -62,31 +54,24 @@ from kvorum.storage.buckets import (
     Bucket,
     encode_u64,
 )
-from kvorum.storage.bulk import BulkWriter, ProgressMeter
+from kvorum.storage.bulk import check_buckets
 from kvorum.storage.dirlock import FileLock
-from kvorum.storage.files import Progress, Row
+from kvorum.storage.files import Row
+from kvorum.storage.new_database import open_private
 from kvorum.wal import SnapshotFiles, WalSnapshot, read_wal
 from kvorum.wal.segments import list_segments
 
-TEMP_PREFIX: Final = "db.tmp"
-"""The prefix of temporary files next to the database.
-
-Both stock etcd and Kvorum delete such files at startup.
-"""
-IMPORT_TEMP_NAME: Final = f"{TEMP_PREFIX}.adopting"
-LOG_INTERVAL_S: Final = 1.0
-
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class ImportOptions:
-    """The directory to import, and the checks to apply."""
+class AdoptionOptions:
+    """The directory to adopt, and the checks to apply."""
 
     data_dir: Path
     wal_dir: Path
     version: Version | None = None
-    """The version that the member will emulate, or None for an offline import."""
+    """The version that the member will emulate, or None for an offline tool."""
     skip_v2_check: bool = False
-    """Import despite v2 data, saving it to a file next to the database."""
+    """Adopt it despite v2 data, saving it to a file next to the database."""
     lock_wait_s: float = LOCK_WAIT_S
 
     @property
@@ -100,7 +85,7 @@ class ImportOptions:
 
 @dataclass(slots=True)
 class _Plan:
-    """The rows that differ between the old and the new database."""
+    """The rows that the buckets to repair must have."""
 
     rows: dict[Bucket, list[Row]]
     state: StockState
@@ -108,20 +93,13 @@ class _Plan:
     snapshot_index: int
 
 
-def import_from_etcd(
-    options: ImportOptions, log: Logger, *, progress: Progress | None = None
-) -> None:
-    """Convert a stock etcd data directory. Do nothing if it is new or in Kvorum's format.
+def adopt(options: AdoptionOptions, log: Logger) -> None:
+    """Adopt a data directory. Do nothing if it is new, or a Kvorum member wrote it last.
 
     The caller must hold the WAL lock if there is a WAL.
 
-    Args:
-        options: The directory to import.
-        log: Receives progress messages.
-        progress: Called with the bytes copied. By default, progress is logged.
-
     Raises:
-        ConfigError: The directory is in use, the disk is full, or it has unsupported data.
+        ConfigError: The directory is in use, or it has unsupported data.
         DowngradeError: The cluster version is higher than the emulated version.
         CorruptionError: A file is corrupt or missing.
     """
@@ -130,22 +108,31 @@ def import_from_etcd(
         return
     lock = FileLock(database, wait_s=options.lock_wait_s) if database.exists() else None
     try:
-        if lock is not None and not is_bolt(database):
-            return  # another process has just imported it
-        remove_temp_files(options.snap_dir)
-        _import(options, log, progress)
+        if lock is not None and not _is_foreign(database):
+            return
+        prepared = _prepare(options, log)
     finally:
         if lock is not None:
             lock.release()
+    if prepared is None:
+        return
+    path, plan = prepared
+    _repair(path, plan, options.lock_wait_s)
+    if path != database:
+        # A killed process may not have fsynced the record that chose this snapshot.
+        fsync_file(list_segments(options.wal_dir)[-1].path)
+        replace_own(path, database)
+        fsync_directory(options.snap_dir)
+    log.info("adopted the data directory", path=str(database))
 
 
-def check_membership(options: ImportOptions) -> None:
-    """Read the membership as an import would, without changing a file.
+def check_membership(options: AdoptionOptions) -> None:
+    """Read the membership as `adopt` would, without changing a file.
 
     Raises:
-        MembershipError: No member can import the directory, whatever its flags.
+        MembershipError: No member can adopt the directory, whatever its flags.
     """
-    if not is_bolt(options.database):
+    if not (is_bolt(options.database) and _is_foreign(options.database)):
         return
     snapshot, entries = read_raft_log(options.snap_dir, options.wal_dir)
     with BoltFile.open(_database_of(options, snapshot), lock=False) as source:
@@ -153,56 +140,52 @@ def check_membership(options: ImportOptions) -> None:
         read_state(0, snapshot, entries, index, _authoritative_membership(source))
 
 
-def remove_temp_files(snap_dir: Path) -> None:
-    """Delete temporary files left by a killed process. The caller holds the database lock."""
-    for path in snap_dir.glob(f"{TEMP_PREFIX}*"):
-        discard(path)
+def _is_foreign(database: Path) -> bool:
+    with BoltFile.open(database, lock=False) as file:
+        return file.stamp is None
 
 
-def _has_only_received_snapshot(options: ImportOptions) -> bool:
+def _has_only_received_snapshot(options: AdoptionOptions) -> bool:
     """Return whether the only database is a snapshot that a stock member had received."""
     if options.database.exists():
         return False
     return any(is_bolt(path) for path in options.snap_dir.glob("*.snap.db"))
 
 
-def _import(options: ImportOptions, log: Logger, progress: Progress | None) -> None:
+def _prepare(options: AdoptionOptions, log: Logger) -> tuple[Path, _Plan] | None:
+    """Check the directory and save its v2 data. Return the database, if any, and its repairs."""
     has_wal = options.wal_dir.is_dir() and bool(list_segments(options.wal_dir))
     files = SnapshotFiles(options.snap_dir)
     snapshot = newest_snapshot(options.wal_dir, files) if has_wal else None
     if snapshot is None and not options.database.exists():
-        return
+        return None
     path = _database_of(options, snapshot)
-    started_s = monotonic_s()
-    target = options.snap_dir / IMPORT_TEMP_NAME
     with BoltFile.open(path, lock=False) as source:
         plan = _plan(options, source, snapshot, has_wal=has_wal)
-        _log_start(log, options, source, plan)
-        if plan.state.v2.keys():
-            _save_v2_data(options, plan, log)
-        try:
-            _copy(source, target, plan, progress or log_progress(log, "importing the database"))
-        except OSError as error:
-            raise ConfigError(
-                f"{options.database} could not be imported: {error}; nothing was changed. Free "
-                f"about {source.size_bytes} bytes of disk space and start again"
-            ) from error
-        size_bytes = source.size_bytes
-    replace_own(target, options.database)
-    fsync_directory(options.snap_dir)
-    if path != options.database:
-        path.unlink(missing_ok=True)
-    log.info(
-        "imported the data directory of stock etcd",
-        path=str(options.database),
-        from_bytes=size_bytes,
-        to_bytes=options.database.stat().st_size,
-        took=f"{monotonic_s() - started_s:.3f}s",
-    )
+        _log_start(log, source, plan)
+    remove_temp_files(options.snap_dir)
+    if plan.state.v2.keys():
+        _save_v2_data(options, plan, log)
+    return path, plan
 
 
-def _database_of(options: ImportOptions, snapshot: Snapshot | None) -> Path:
-    """Return the database to import: `db`, or a received snapshot if that is newer.
+def _repair(path: Path, plan: _Plan, lock_wait_s: float) -> None:
+    with Backend.open(path, lock_wait_s=lock_wait_s) as backend:
+        for bucket, rows in plan.rows.items():
+            replace_rows(backend, bucket, rows)
+        backend.set_stamp(b"")
+
+
+def replace_rows(backend: Backend, bucket: Bucket, rows: list[Row]) -> None:
+    """Make `rows` the only rows of a small bucket, in the open batch."""
+    for key, _ in backend.range(bucket, b"", None):
+        backend.delete(bucket, key)
+    for key, value in rows:
+        backend.put(bucket, key, value)
+
+
+def _database_of(options: AdoptionOptions, snapshot: Snapshot | None) -> Path:
+    """Return the database to adopt: `db`, or a received snapshot if that is newer.
 
     The latter exists if the member crashed between receiving a snapshot and renaming it.
 
@@ -226,16 +209,10 @@ def _database_of(options: ImportOptions, snapshot: Snapshot | None) -> Path:
 
 
 def _plan(
-    options: ImportOptions, source: BoltFile, snapshot: Snapshot | None, *, has_wal: bool
+    options: AdoptionOptions, source: BoltFile, snapshot: Snapshot | None, *, has_wal: bool
 ) -> _Plan:
     """Validate the whole directory, and compute the rows that must change."""
-    known = {bucket.name for bucket in BUCKETS}
-    for name in source.bucket_names():
-        if name not in known:
-            raise ConfigError(
-                f"{source.path} has a bucket {name.decode(errors='backslashreplace')!r} that etcd"
-                " does not have, so it is not etcd's database"
-            )
+    check_buckets(source)
     index = index_of(source.get(META.name, CONSISTENT_INDEX), source.path)
     start = WalSnapshot()
     if snapshot is not None:
@@ -279,7 +256,7 @@ def _membership_rows(source: BoltFile) -> MemoryBuckets:
     return buckets
 
 
-def _check_servable(options: ImportOptions, state: StockState, stored: MemoryBuckets) -> None:
+def _check_servable(options: AdoptionOptions, state: StockState, stored: MemoryBuckets) -> None:
     if options.version is not None:
         # In every version, the downgrade info is stored only in the database.
         target = MembershipReader(stored).downgrade_target()
@@ -317,25 +294,11 @@ def _meta_rows(source: BoltFile, state: StockState, index: int) -> list[Row]:
     return sorted(rows.items())
 
 
-def _copy(source: BoltFile, target: Path, plan: _Plan, progress: Progress) -> None:
-    meter = ProgressMeter(source.size_bytes, progress)
-    with BulkWriter(target) as writer:
-        for bucket in BUCKETS:
-            if bucket in plan.rows:
-                writer.add(bucket, plan.rows[bucket])
-                continue
-            for rows in source.rows(bucket.name):
-                writer.add(bucket, rows)
-                meter.note(rows)
-        writer.finish()
-    meter.end()
-
-
-def _save_v2_data(options: ImportOptions, plan: _Plan, log: Logger) -> None:
+def _save_v2_data(options: AdoptionOptions, plan: _Plan, log: Logger) -> None:
     """Durably save the v2 data to a file next to the database."""
     path = options.snap_dir / f"v2-data-{plan.consistent_index:016x}.json"
     temporary = path.with_name(f"{TEMP_PREFIX}.v2-data")
-    with open(temporary, "wb", opener=_private) as file:
+    with open(temporary, "wb", opener=open_private) as file:
         file.write(plan.state.v2.encode(plan.snapshot_index))
         file.flush()
         os.fsync(file.fileno())
@@ -348,14 +311,9 @@ def _save_v2_data(options: ImportOptions, plan: _Plan, log: Logger) -> None:
     )
 
 
-def _private(path: str, flags: int) -> int:
-    return os.open(path, flags | os.O_CLOEXEC, 0o600)
-
-
-def _log_start(log: Logger, options: ImportOptions, source: BoltFile, plan: _Plan) -> None:
+def _log_start(log: Logger, source: BoltFile, plan: _Plan) -> None:
     log.info(
-        "found a data directory of stock etcd; importing it: the database is rewritten in "
-        "Kvorum's format and replaced atomically; the WAL and the Raft snapshots are unchanged",
+        "another program wrote the data directory last; adopting it",
         path=str(source.path),
         size_bytes=source.size_bytes,
         storage_version=storage_version(source.get),
@@ -364,33 +322,4 @@ def _log_start(log: Logger, options: ImportOptions, source: BoltFile, plan: _Pla
         members=[hex_id(member.id) for member in plan.state.cluster.members()],
         consistent_index=plan.consistent_index,
         snapshot_index=plan.snapshot_index,
-        back=f"etcdutl migrate --data-dir {options.data_dir} --format etcd",
     )
-
-
-def storage_version(get: Callable[[bytes, bytes], bytes | None]) -> str:
-    """Detect a database's storage version. `3.4` also stands for older versions."""
-    stored = get(META.name, STORAGE_VERSION)
-    if stored is not None:
-        return stored.decode(errors="replace")
-    term = get(META.name, TERM)
-    return "3.5" if term is not None and any(term) else "3.4"
-
-
-def log_progress(log: Logger, message: str) -> Progress:
-    """Return a progress callback that logs `message` at most once per `LOG_INTERVAL_S`."""
-    last_s = monotonic_s()
-
-    def report(done: int, total: int) -> None:
-        nonlocal last_s
-        now_s = monotonic_s()
-        if now_s - last_s >= LOG_INTERVAL_S:
-            last_s = now_s
-            log.info(
-                message,
-                progress=f"{100 * done // max(total, 1)}%",
-                bytes_done=done,
-                bytes_total=total,
-            )
-
-    return report
