@@ -40,7 +40,7 @@ from tests.simulation.checks.space import Space
 from tests.simulation.clients.client import Call, Client
 from tests.simulation.model.oracle import Oracle
 from tests.simulation.settings import Settings
-from tests.simulation.world import early_cuts, layouts, machine, meter, seams, timeline
+from tests.simulation.world import early_cuts, machine, meter, seams, timeline
 from tests.simulation.world.kernel import Kernel, Process, Violation
 from tests.simulation.world.loop import Loop
 from tests.simulation.world.machine import Machine
@@ -153,7 +153,6 @@ class Simulation:
         self.oracle.leases.install(patches)
         self.peers.install(patches)
         guards.install(patches, self.kernel)
-        layouts.install(patches, self.kernel)
         stalls.install(patches, self.kernel)
         readiness.install(patches, self.kernel)
         Links(self)

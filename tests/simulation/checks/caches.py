@@ -87,7 +87,7 @@ def read_batches(backend: Backend, rng: Random) -> Comparisons:
         yield "sorted keys", pending.sorted_keys(bucket.index), sorted(pending.rows[bucket.index])
         keys = sorted(changes)[rng.randrange(len(changes)) :][:WINDOW_ROWS]
         start, end = keys[0], keys[-1] + b"\0"
-        stored, is_all = backend._environment.chunk(bucket, start, end, 10 * WINDOW_ROWS)
+        stored, is_all = backend._engine.chunk(bucket, start, end, 10 * WINDOW_ROWS)
         rows = dict(stored) | {key: changes[key] for key in keys}
         values = [rows[key] for key in keys]
         yield f"rows of {keys}", [backend.get(bucket, key) for key in keys], values

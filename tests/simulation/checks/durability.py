@@ -17,13 +17,13 @@ import google_crc32c
 from google.protobuf.message import DecodeError
 
 from kvorum.errors import KvorumError
-from kvorum.mvcc.saved_index import UnfitIndexError, read_saved
+from kvorum.mvcc.saved_index import MARK_BYTES, UnfitIndexError, read_saved
 from kvorum.proto import snap_pb2
 from kvorum.server.api.kv import KvApi
 from kvorum.server.replication import core_config, node
-from kvorum.storage.buckets import CONSISTENT_INDEX, MARKS, META
-from kvorum.storage.environment import Environment
-from kvorum.storage.lmdb_file import LmdbFile
+from kvorum.storage.bbolt import BoltFile
+from kvorum.storage.bbolt.engine import Engine
+from kvorum.storage.buckets import CONSISTENT_INDEX, META
 from kvorum.wal import snapfiles
 from tests.simulation.checks import recovery
 from tests.simulation.checks.durable_wal import DurableWal, segments_of
@@ -57,7 +57,9 @@ START_STEPS = {
 LATE_INSTALL = situation("a start installs a leader's database")
 UNCOMMITTED_SNAPSHOT = situation("a snapshot record is durable before its commit", pairs=True)
 TRUNCATION = situation("a leader's entries replace others in the WAL")
-_COMPLETE = {".wal": WAL} | dict.fromkeys(("db", "db.keys", ".snap", ".snap.db"), SNAP)
+_COMPLETE = {".wal": WAL} | dict.fromkeys(
+    ("db", "db.keys", "db.logouts", ".snap", ".snap.db"), SNAP
+)
 """The files that get their names only when they are complete, and their directories."""
 _NUMBERS = re.compile(r"[0-9a-f]{6,}-?|\d+")
 
@@ -91,15 +93,15 @@ class Disks:
                 response.add_done_callback(durability.compaction_check(request.revision))
             return response
 
-        def checked_write(environment: Environment, batch: Any, write: Any = Environment.write):
+        def checked_write(engine: Engine, batch: Any, write: Any = Engine.write):
             durability = self.of.get(kernel.thread.process.host)
             index = batch.rows[META.index].get(CONSISTENT_INDEX)
             # A received database is a leader's, until the WAL has its snapshot.
-            if durability is not None and index and not environment.path.name.endswith(".snap.db"):
+            if durability is not None and index and engine.path.name.startswith("db"):
                 durability.check_commit(int.from_bytes(index, "big"))
-            write(environment, batch)
+            write(engine, batch)
 
-        patches.set(Environment, "write", checked_write)
+        patches.set(Engine, "write", checked_write)
         disk.install(patches, kernel)
         patches.set(snapfiles.log, "disabled", True)
         patches.set(core_config, "RawNode", core)
@@ -282,7 +284,7 @@ class Durability:
             return 0
         path = self._sim.directory / "durable"
         path.write_bytes(database.durable)
-        with suppress(KvorumError), LmdbFile.open(path) as file:
+        with suppress(KvorumError), BoltFile.open(path) as file:
             return int.from_bytes((file.get(b"meta", key) or b"")[:8], "big")
         return 0
 
@@ -320,7 +322,7 @@ class Durability:
         """Compare the keys and leases in `db.keys` with the model's at its revision."""
         store, path = self._machine.server.state.store, self._sim.directory / "durable"
         path.write_bytes(file.durable if file else b"")
-        marks = [mark for mark, _ in store.backend.range(MARKS, b"", None)]
+        marks = [store.backend.stamp[-MARK_BYTES:]]
         try:
             saved = read_saved(path, marks, keeps_tombstone=store.rules.keep_tombstone_at_compact)
         except UnfitIndexError as error:

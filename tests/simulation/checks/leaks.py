@@ -47,7 +47,7 @@ def held(member: Machine) -> dict[str, object]:
         "temporary files": [
             path.name
             for path in sorted(server.options.snap_path.iterdir())
-            if path.name not in {"db", "db-lock", "db.keys"}
+            if path.name not in {"db", "db.keys", "db.logouts"}
             and path.suffix not in {".snap", ".broken"}
         ],
     }

@@ -15,9 +15,6 @@ from pathlib import Path
 from random import Random
 from typing import TYPE_CHECKING, Any
 
-import lmdb
-
-from kvorum.storage.lmdb_file import is_lmdb
 from tests.simulation.world.kernel import Kernel, around
 
 if TYPE_CHECKING:
@@ -113,7 +110,7 @@ class Disk:
         try:
             self._wait(inode.name, grows=size > len(durable))
         except OSError:
-            if durable and not is_lmdb(durable):
+            if durable:
                 inode.dropped.update(self._differing(durable, inode.read()))
             raise
         if number > inode.version:
@@ -167,7 +164,7 @@ class Disk:
 
     def changed(self, action: str, path: str) -> None:
         """Record that a file was deleted, or renamed to `path`."""
-        if path.startswith(self._root) and not path.endswith("-lock"):
+        if path.startswith(self._root):
             directory, name = os.path.split(path)
             self._note_listing(directory)
             self._tell(action, name)
@@ -194,7 +191,7 @@ class Disk:
         for entry in sorted(os.scandir(directory), key=lambda entry: entry.name):
             if entry.is_dir():
                 listing[entry.name] = None
-            elif not entry.name.endswith("-lock"):
+            else:
                 inode = listing[entry.name] = self.inode(entry.inode(), entry.path)
                 inode.name = entry.name
         return listing
@@ -237,8 +234,6 @@ class Disk:
         is_torn = inode is self._torn
         if old == new or (rng.random() < 0.25 and not is_torn):
             return old
-        if is_lmdb(old):  # its commits are atomic; tests/robustness/power_loss tears its pages
-            return rng.choice((old, new))
         changed, kind = self._differing(old, new), rng.random()
         if kind < 0.5:
             spared = is_torn and len(changed) > 1  # the first sector is kept, and the last lost
@@ -321,49 +316,3 @@ def install(patches: Patches, kernel: Kernel) -> None:
     observe("ftruncate", Disk.truncated)
     for name in ("rename", "replace"):
         observe(name, lambda disk, _, path: disk.changed("rename", os.fspath(path)))
-
-
-class Lmdb:
-    """An LMDB environment whose fsyncs go to the simulated disk.
-
-    Without `metasync`, a commit fsyncs the file and then writes its meta page. So it makes the
-    commit before it durable, and may itself be undone.
-    """
-
-    def __init__(self, kernel: Kernel, path: bytes, *, sync: bool = True, **options: Any) -> None:
-        self._process = process = kernel.thread.process
-        self._disk: Disk = process.host.disk
-        self._syncs = sync
-        self._environment = lmdb.open(path, sync=False, **options)
-        self._inode = (
-            None
-            if options.get("readonly")
-            else self._disk.inode(os.stat(path).st_ino, os.fsdecode(path))
-        )
-        process.resources[self] = self._environment.close
-
-    def __getattr__(self, name: str) -> Any:
-        return getattr(self._environment, name)
-
-    def begin(self, *, write: bool = False, **options: Any) -> lmdb.Transaction:
-        if write and self._syncs:
-            self.sync(True)
-        return self._environment.begin(write=write, **options)
-
-    def sync(self, force: bool) -> None:
-        try:
-            self._disk.fsync_file(self._inode)
-        except OSError as error:
-            raise lmdb.DiskError(error.strerror) from None
-
-    def copyfd(self, fd: int, **options: Any) -> None:
-        path = self._process.host.scratch()
-        with path.open("w+b") as file:
-            self._environment.copyfd(file.fileno(), **options)
-        content = path.read_bytes()
-        path.unlink()
-        self._process.worker.write(content)
-
-    def close(self) -> None:
-        self._process.resources.pop(self, None)
-        self._environment.close()

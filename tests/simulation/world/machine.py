@@ -114,19 +114,6 @@ class Machine:
         if self.is_leader:
             self.heard_s[sender] = max(sent_s, self.heard_s.get(sender, 0))
 
-    def scratch(self) -> Path:
-        return self._sim.directory / f"scratch-{self.name}-{self.kernel.thread.process.pid}"
-
-    async def call(self, work: Coroutine[Any, Any, Any]) -> Any:
-        """Await `work` on the member's event loop, from a client's."""
-        own, done = asyncio.get_running_loop(), asyncio.Event()
-        task = self.loop.create_task(work)
-        task.add_done_callback(lambda _: own.call_soon(done.set))
-        await done.wait()
-        return task.result()
-
-    # The supervisor.
-
     def start(self) -> None:
         if self.process is not None or self.holds or self.is_removed:
             return

@@ -26,7 +26,6 @@ from types import FunctionType, ModuleType, SimpleNamespace
 from typing import Any
 
 import bcrypt
-import lmdb
 
 from kvorum import clock, dialing, durable, pinned, stacks
 from kvorum.client.calls import dial
@@ -34,11 +33,9 @@ from kvorum.embed import listeners
 from kvorum.peer import service
 from kvorum.server.replication import heartbeat_thread
 from kvorum.server.workers import pool, worker
-from kvorum.storage import lmdb_file, lmdb_open
 from kvorum.wal import disposal
 from tests.simulation.world import kernel as primitives
 from tests.simulation.world import tcp, workers
-from tests.simulation.world.disk import Lmdb
 from tests.simulation.world.kernel import EPOCH_S, Kernel
 from tests.simulation.world.loop import Loop
 from tests.simulation.world.network import Network
@@ -136,8 +133,6 @@ def install(patches: Patches, kernel: Kernel, network: Network) -> None:
         patches.add(module, "open", partial(_open, kernel))
     for name in ORDERED:
         patches.add(importlib.import_module(f"kvorum.{name}"), "set", _OrderedSet)
-    patches.set(lmdb_open, "lmdb", _like(lmdb, open=partial(Lmdb, kernel)))
-    patches.set(lmdb_file, "_pinned", partial(workers.pin_copy, kernel, lmdb_file._pinned))
     patches.set(disposal, "_check_unshared", lambda _: None)  # the disk keeps every file open
     # As without /proc: the disk knows files by name, and workers have no descriptors of their own.
     patches.set(pinned, "DESCRIPTORS", os.devnull)

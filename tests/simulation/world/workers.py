@@ -5,11 +5,9 @@ from __future__ import annotations
 import asyncio
 import importlib
 import io
-import shutil
-from collections.abc import Callable
+import os
+from functools import partial
 from math import inf
-from pathlib import Path
-from typing import Any
 
 from kvorum.server.workers.output import WorkerOutput
 from kvorum.server.workers.pool import Worker
@@ -34,9 +32,15 @@ class WorkerProcess:
         self._exited = WaitQueue(kernel)
         self._process = process = Process(kernel, f"{parent.name}/worker", 1.0, parent.jitter_s)
         process.host, process.worker = parent.host, self
+        arguments = tuple(self._inherit(one) if isinstance(one, int) else one for one in arguments)
         process.spawn(lambda: self._main(module, arguments))
         if (life_s := parent.host.worker_life_s()) < inf:
             kernel.after(life_s, self.kill)
+
+    def _inherit(self, fd: int) -> int:
+        own = os.dup(fd)
+        self._process.resources[own] = partial(os.close, own)
+        return own
 
     def _main(self, module: str, arguments: tuple[str, ...]) -> None:
         self._kernel.thread.sleep(START_S * self._process.rng.expovariate(1))
@@ -87,13 +91,3 @@ async def start_worker(kernel: Kernel, module: str, *arguments: str, **_: object
     worker = WorkerProcess(kernel, module, arguments)
     await asyncio.sleep(0)
     return Worker(worker, worker.output, worker)
-
-
-def pin_copy(kernel: Kernel, pin: Callable[[Path], Any], path: Path) -> Any:
-    """Pin a copy of a live database: one process cannot open an LMDB file twice."""
-    copy = kernel.thread.process.host.scratch()
-    shutil.copyfile(path, copy)
-    try:
-        return pin(copy)
-    finally:
-        copy.unlink()

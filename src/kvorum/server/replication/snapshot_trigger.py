@@ -101,7 +101,6 @@ class SnapshotTrigger:
     def sealing(self, index: int, term: int, cluster: Cluster) -> None:
         """Capture a due snapshot's metadata as the batch that covers `index` is sealed."""
         if self._is_due():
-            self._backend.flush_batch()
             batch = self._backend.sealed_count + 1
             data, leaves_log = cluster.encode_v2(), self._leaves_log
             self._sealed = _Sealed(batch, index, term, self.conf_state, data, leaves_log)
