@@ -63,7 +63,7 @@ def test_engine_and_bbolt_take_turns_on_one_file(tmp_path):
             flags = f"-page-size={page_size}", f"-freelist={random.random() < 0.5}"
             assert go_turn(path, batches, *flags) == [before, model.contents]
             check(path)
-            with closing(Engine(path, fsync=False)) as engine:
+            with closing(Engine.open(path, fsync=False)) as engine:
                 assert contents_of(engine) == model.contents
                 for _ in range(random.randint(1, 4)):
                     engine.write(model.draw())
@@ -89,7 +89,7 @@ def test_stock_member_serves_and_compacts_what_the_engine_wrote(kind):
             revision = calls.put(b"stock", b"1").header.revision
         member.terminate()
         path, values = member.data_dir / "member/snap/db", {b"stock": b"1"}
-        with closing(Engine(path)) as engine:
+        with closing(Engine.open(path)) as engine:
             for _ in range(10):
                 batch = Batch()
                 for number in range(200):
@@ -106,5 +106,5 @@ def test_stock_member_serves_and_compacts_what_the_engine_wrote(kind):
             assert {one.key: one.value for one in calls.get(b"\0", b"\0").kvs} == values
         member.terminate()
         check(path)
-        with closing(Engine(path)) as engine:
+        with closing(Engine.open(path)) as engine:
             assert engine.count(KEY) == len(values)

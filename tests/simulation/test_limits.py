@@ -16,7 +16,7 @@ LIMIT = re.compile(r".*(_MAX|_MIN|(CHUNK|STEP|RUN|PAGE|BATCH|COMMIT|READ|WRITE)_
 KEPT = {
     "a format, or a fact about etcd or LMDB": """
         auth.options. auth.passwords.PASSWORD_BYTES_MAX cluster. lease.lease.TTL_S_MAX
-        storage.bbolt. storage.lmdb_pages. storage.environment.KEY_BYTES_MAX wal.torn_write.
+        storage.bbolt. storage.lmdb. wal.torn_write.
         server.apply.quota. mvcc.packed._RECORD_BYTES_MAX wal.reader.METADATA_BYTES_MAX
     """,
     "an option sets it": """
@@ -30,11 +30,10 @@ KEPT = {
         server.scheduling.long_reads.MESSAGE_BYTES_MAX
         mvcc.saved_index.CHUNK_BYTES_MAX peer.messages. peer.msgapp. peer.http. peer.chunks.
         peer.bodies. peer.snapshots. peer.options.PeerLimits.remotes_max
-        storage.environment.READERS_MAX
     """,
     "it limits a report or a log, or only changes the cost": """
-        peer.service. storage.lmdb_file. server.maintenance.quota_forecast. server.workers.pool.
-        mvcc.gc_untrack. storage.bulk.MAP_BYTES_MIN server.metrics. wal.reader.READS_MAX
+        peer.service. server.maintenance.quota_forecast. server.workers.pool.
+        mvcc.gc_untrack. server.metrics. wal.reader.READS_MAX
         server.maintenance.remote_defrag. server.membership.leadership.LEADERLESS_MAX
     """,
     "it limits a rate, so leases would outlive their TTL": "lease.lessor._SCAN_MAX",
@@ -69,8 +68,8 @@ def test_shrinking_reaches_imports_default_arguments_and_fields():
         limits.shrink(patches, "mvcc.packed.CHUNK_KEYS_MAX", 3)
         limits.shrink(patches, "storage.backend.SCAN_CHUNK_ROWS", 2)
         limits.shrink(patches, "mvcc.watch.interfaces.WatchLimits.rows_per_round_max", 1)
-        limits.shrink(patches, "storage.environment.MAP_BYTES_DEFAULT", 65_536)
-        assert Backend.open.__kwdefaults__["map_bytes"] == 65_536
+        limits.shrink(patches, "storage.backend.BATCH_BYTES", 65_536)
+        assert Backend.open.__kwdefaults__["batch_bytes"] == 65_536
         assert restore.CHUNK_KEYS_MAX == 3
         assert Backend.scan.__kwdefaults__["chunk_rows"] == 2
         assert WatchLimits().rows_per_round_max == 1

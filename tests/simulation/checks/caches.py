@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING
 
 from kvorum.server.apply.state import State
 from kvorum.storage import Backend
-from kvorum.storage.buckets import CONSISTENT_INDEX, META, TABLES
+from kvorum.storage.buckets import CONSISTENT_INDEX, META, BUCKETS
 from tests.simulation.checks import divergence, hashes
 from tests.simulation.model.model_auth import WRITE
 
@@ -79,7 +79,7 @@ def _access_to_leases(state: State, oracle: Oracle) -> Comparisons:
 
 def read_batches(backend: Backend, rng: Random) -> Comparisons:
     """Read some changed rows in every way: the open batch hides the sealed one, that the file."""
-    for bucket in TABLES:
+    for bucket in BUCKETS:
         changes = backend._sealed.rows[bucket.index] | backend._pending.rows[bucket.index]
         if not changes:
             continue

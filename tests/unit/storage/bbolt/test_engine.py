@@ -52,7 +52,7 @@ def test_engine_equals_a_dict_through_commits_pins_and_reopenings(tmp_path):
         page_size = (1024, 4096, 1024, 2048, 1024, 65536)[seed % 6]
         path, pins = create(tmp_path / "db", page_size), []
         model = Model(seed, page_size, rows_max=300 if page_size <= 4096 else 20)
-        engine, random = Engine(path, fsync=False), model.random
+        engine, random = Engine.open(path, fsync=False), model.random
         for _ in range(40):
             before = model.contents
             engine.write(model.draw())
@@ -72,14 +72,14 @@ def test_engine_equals_a_dict_through_commits_pins_and_reopenings(tmp_path):
             assert engine.open_readers() == 1 + len(pins)
             if is_reopened:
                 engine.close()
-                engine = Engine(path, fsync=False)
+                engine = Engine.open(path, fsync=False)
         engine.close()
         assert contents_in(path) == model.contents
     assert heights >= {1, 2, 3, 4}
 
 
 def test_pinned_view_holds_only_its_own_pages(tmp_path):
-    with closing(Engine(create(tmp_path / "db", 4096), fsync=False)) as engine:
+    with closing(Engine.open(create(tmp_path / "db", 4096), fsync=False)) as engine:
         rows = dict(forge.rows_of(500, 400))
         commit(engine, rows)
         meta, size = engine.pin(), engine.size_bytes
@@ -94,7 +94,7 @@ def test_pinned_view_holds_only_its_own_pages(tmp_path):
 
 
 def test_reads_keep_their_commit_until_a_refresh(tmp_path):
-    with closing(Engine(create(tmp_path / "db", 4096), fsync=False)) as engine:
+    with closing(Engine.open(create(tmp_path / "db", 4096), fsync=False)) as engine:
         rows = dict(forge.rows_of(50, 400))
         commit(engine, rows)
         for number in range(3):
@@ -108,7 +108,7 @@ def test_first_commit_keeps_the_stored_freelist_of_the_commit_before(tmp_path):
     """Stock reads it after a power loss during that commit."""
     data = forge.build({b"key": forge.rows_of(50)})
     forge.add_freelist(data, [])
-    with closing(Engine(forge.write(tmp_path, data))) as engine:
+    with closing(Engine.open(forge.write(tmp_path, data))) as engine:
         commit(engine, {b"a": b"1"})
     assert contents_in(engine.path, forge.meta_of(data)) == {b"key": dict(forge.rows_of(50))}
 
@@ -116,7 +116,7 @@ def test_first_commit_keeps_the_stored_freelist_of_the_commit_before(tmp_path):
 @for_each("value_bytes", [100, 1950, 2100, 4000, 6060, 10_150, 16_500])
 def test_appends_and_scattered_deletes_leave_full_pages(tmp_path, value_bytes):
     keys = [row_key(revision) for revision in range(600)]
-    with closing(Engine(create(tmp_path / "db", 4096), fsync=False)) as engine:
+    with closing(Engine.open(create(tmp_path / "db", 4096), fsync=False)) as engine:
         for start in range(0, 600, 30):
             commit(engine, dict.fromkeys(keys[start : start + 30], bytes(value_bytes)))
         for deleted in ([], keys[::3], keys[1::3]):
@@ -127,7 +127,7 @@ def test_appends_and_scattered_deletes_leave_full_pages(tmp_path, value_bytes):
 
 
 def test_append_does_not_copy_a_large_last_value(tmp_path):
-    with closing(Engine(create(tmp_path / "db", 4096), fsync=False)) as engine:
+    with closing(Engine.open(create(tmp_path / "db", 4096), fsync=False)) as engine:
         commit(engine, {b"a": bytes(1 << 20)})
         commit(engine, {b"b": b"small"})
         assert engine.size_bytes < 1.1 * (1 << 20)
@@ -136,7 +136,7 @@ def test_append_does_not_copy_a_large_last_value(tmp_path):
 def test_reads_end_at_their_limits(tmp_path):
     rows = forge.rows_of(50, 100)
     keys, values = map(list, zip(*rows, strict=True))
-    with closing(Engine(forge.write(tmp_path, forge.build({b"key": rows})))) as engine:
+    with closing(Engine.open(forge.write(tmp_path, forge.build({b"key": rows})))) as engine:
         assert engine.chunk(KEY, b"", None, 3) == (rows[:3], False)
         assert engine.chunk(KEY, keys[5], None, 50, 101) == (rows[5:7], False)
         assert engine.revisions_within(keys, 201) == values[:3]
@@ -148,7 +148,7 @@ def test_first_commit_on_a_snapshot_keeps_its_newest_meta_page(tmp_path):
     data = forge.build({b"key": forge.rows_of(50)})
     for number, txid in enumerate((7, 6)):
         forge.put_meta(data, replace(forge.meta_of(data), txid=txid), number)
-    with closing(Engine(forge.write(tmp_path, data))) as engine:
+    with closing(Engine.open(forge.write(tmp_path, data))) as engine:
         commit(engine, {b"a": b"1"})
     written = engine.path.read_bytes()
     assert [forge.meta_of(written, number).txid for number in (0, 1)] == [7, 9]
@@ -157,7 +157,7 @@ def test_first_commit_on_a_snapshot_keeps_its_newest_meta_page(tmp_path):
 def test_file_with_a_foreign_bucket_is_refused_unchanged(tmp_path):
     data = forge.build({b"key": forge.rows_of(2), b"other": []})
     with pytest.raises(ConfigError, match="the bucket b'other', which is not etcd's"):
-        Engine(path := forge.write(tmp_path, data))
+        Engine.open(path := forge.write(tmp_path, data))
     assert path.read_bytes() == data
 
 
@@ -167,7 +167,7 @@ def test_failed_commit_leaves_the_last_one_and_ends_all_writes(tmp_path, monkeyp
 
     path = create(tmp_path / "db", 4096)
     for rows, error in (({bytes(KEY_BYTES_MAX + 1): b""}, ConfigError), ({b"b": b""}, OSError)):
-        with closing(Engine(path)) as engine, monkeypatch.context() as patch:
+        with closing(Engine.open(path)) as engine, monkeypatch.context() as patch:
             commit(engine, {b"a": b"1"}, AUTH_USERS)
             patch.setattr(os, "fdatasync", fail)
             with pytest.raises(error):
@@ -180,7 +180,7 @@ def test_failed_commit_leaves_the_last_one_and_ends_all_writes(tmp_path, monkeyp
 def test_short_writes_are_continued(tmp_path, monkeypatch):
     pwrite, rows = os.pwrite, dict(forge.rows_of(50))
     monkeypatch.setattr(os, "pwrite", lambda fd, data, offset: pwrite(fd, data[:700], offset))
-    with closing(Engine(create(tmp_path / "db", 1024))) as engine:
+    with closing(Engine.open(create(tmp_path / "db", 1024))) as engine:
         commit(engine, rows)
     assert contents_in(engine.path) == {b"key": rows}
 

@@ -86,14 +86,14 @@ def test_damaged_file_is_refused_unchanged(tmp_path, offset, form, value, page_i
     with pytest.raises(
         CorruptionError, match=f"{re.escape(str(path))}.*page {page_id}: .*{reason}"
     ):
-        Engine(path)
+        Engine.open(path)
     assert path.read_bytes() == data
 
 
 def test_leaf_that_is_zeroed_while_the_file_is_open_fails_reads_and_commits(tmp_path):
     path, batch = forge.write(tmp_path, sound_file()), Batch()
     batch.rows[KEY.index].update(dict.fromkeys(dict(ROWS)))
-    with closing(Engine(path)) as engine, path.open("r+b", buffering=0) as file:
+    with closing(Engine.open(path)) as engine, path.open("r+b", buffering=0) as file:
         file.seek(LEAF * PAGE)
         file.write(bytes(PAGE))
         for work in (
@@ -148,7 +148,7 @@ def fuzz(directory):
         random, is_open = Random(seed), seed % 4 == 0
         path = forge.write(directory, sound if is_open else damage(sound.copy(), random))
         try:
-            with closing(Engine(path, fsync=False)) as engine:
+            with closing(Engine.open(path, fsync=False)) as engine:
                 if is_open:
                     data = bytearray(path.read_bytes())
                     with path.open("r+b") as file:

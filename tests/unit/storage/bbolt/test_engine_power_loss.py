@@ -98,7 +98,7 @@ class Disk:
         self._image_path.write_bytes(image)
         self._is_checking = True
         try:
-            with closing(Engine(self._image_path, fsync=False)) as engine:
+            with closing(Engine.open(self._image_path, fsync=False)) as engine:
                 if contents_of(engine) not in self.allowed:
                     raise LostCommitError
         finally:
@@ -111,7 +111,7 @@ def run_life(seed, directory, monkeypatch, skipped_fsync=None):
     model = Model(seed, PAGE_BYTES, rows_max=20)
     with monkeypatch.context() as patch:
         disk = Disk(path, random, patch)
-        disk.skipped_fsync, engine = skipped_fsync, Engine(path)
+        disk.skipped_fsync, engine = skipped_fsync, Engine.open(path)
         try:
             for _ in range(COMMITS_COUNT):
                 batch = model.draw()
@@ -125,7 +125,7 @@ def run_life(seed, directory, monkeypatch, skipped_fsync=None):
                 except Killed:
                     engine.close()
                     disk.calls_left, disk.fsyncs = -1, count()
-                    engine = Engine(path)
+                    engine = Engine.open(path)
                     disk.fsyncs = count(1)
                     engine.write(batch)  # as the WAL is replayed
                 engine.refresh()
