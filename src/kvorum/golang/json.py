@@ -1,8 +1,8 @@
 r"""JSON as Go's encoding/json writes etcd's structs.
 
-Protobuf messages become objects with the fields in the order of their declaration, under the names
-of the `.proto` text; fields that are zero are left out; bytes are base64, enums numbers; `<`, `>`
-and `&` are written as `\u003c` and so on.
+Protobuf messages become objects with the fields under the names of the `.proto` text; fields that
+are zero are left out; bytes are base64, enums numbers; `<`, `>` and `&` are written as `\u003c` and
+so on. Fields are ordered by number, which in all responses is Go's order of declaration.
 
 Source: Go 1.16 encoding/json; gogo/protobuf's struct tags, as stock etcdctl 3.5.1 prints them.
 """
@@ -11,8 +11,9 @@ from __future__ import annotations
 
 import json
 import re
-from base64 import b64encode
-from collections.abc import Mapping, Sequence
+from binascii import b2a_base64
+from collections.abc import Callable, Iterable, Mapping
+from functools import cache, partial
 from typing import Any
 
 from google.protobuf.message import Message
@@ -34,13 +35,12 @@ def encode(value: Any) -> str:
     if isinstance(value, str):
         return encode_string(value)
     if isinstance(value, bytes):
-        return f'"{b64encode(value).decode("ascii")}"'
+        return _encode_bytes(value)
     if isinstance(value, Message):
-        return encode(fields_of(value))
+        return _encode_message(value)
     if isinstance(value, Mapping):
         return "{" + ",".join(f"{encode_string(k)}:{encode(v)}" for k, v in value.items()) + "}"
-    assert isinstance(value, Sequence) or hasattr(value, "__iter__"), value
-    return "[" + ",".join(map(encode, value)) + "]"
+    return _encode_list(encode, value)
 
 
 def dumps(value: Any) -> bytes:
@@ -63,26 +63,43 @@ def _escape(match: re.Match[str]) -> str:
     return f"\\u{ord(character):04x}"
 
 
-def fields_of(message: Message) -> dict[str, Any]:
-    """Return the fields of a message that Go would encode, by name."""
-    found: dict[str, Any] = {}
-    for field in message.DESCRIPTOR.fields:
-        if field.containing_oneof is not None:
-            if message.HasField(field.name):
-                # gogo wraps the set field in one named after the oneof.
-                name = field.containing_oneof.name.capitalize()
-                found[name] = {field.name: getattr(message, field.name)}
-        elif _is_set(message, field):
-            found[field.name] = getattr(message, field.name)
-    return found
+def _encode_bytes(value: bytes) -> str:
+    return f'"{b2a_base64(value, newline=False).decode()}"'
 
 
-def _is_set(message: Message, field: Any) -> bool:
+def _encode_list(encode_item: Callable[[Any], str], items: Iterable[Any]) -> str:
+    return f"[{','.join(map(encode_item, items))}]"
+
+
+def _encode_message(message: Message) -> str:
+    members = []
+    for field, value in message.ListFields():
+        before, encode_value, after = _layout(field)
+        members.append(f"{before}{encode_value(value)}{after}")
+    return f"{{{','.join(members)}}}"
+
+
+@cache
+def _layout(field: Any) -> tuple[str, Callable[[Any], str], str]:
+    """Return the text before a field's value, the value's encoder, and the text after it."""
+    encoders: dict[int, Callable[[Any], str]] = {
+        field.TYPE_BOOL: encode,
+        field.TYPE_STRING: encode_string,
+        field.TYPE_BYTES: _encode_bytes,
+        field.TYPE_MESSAGE: _encode_message,
+    }
+    encode_value = encoders.get(field.type, str)
     if field.is_repeated:
-        return len(getattr(message, field.name)) > 0
-    if field.message_type is not None:
-        return message.HasField(field.name)
-    return bool(getattr(message, field.name))
+        encode_value = partial(_encode_list, encode_value)
+    if field.containing_oneof is None:
+        return f'"{field.name}":', encode_value, ""
+    # gogo wraps the set field in one named after the oneof.
+    return f'"{field.containing_oneof.name.capitalize()}":{{"{field.name}":', encode_value, "}"
+
+
+def fields_of(message: Message) -> dict[str, Any]:
+    """Return the fields of a message that are not zero, by name."""
+    return {field.name: value for field, value in message.ListFields()}
 
 
 def loads_object(data: bytes | str, what: str) -> dict[str, Any]:

@@ -7,6 +7,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from kvorum.golang.json import encode, encode_string
+from kvorum.proto import rpc_pb2
 from kvorum.proto.kv_pb2 import Event, KeyValue
 from kvorum.proto.rpc_pb2 import (
     PutResponse,
@@ -66,3 +67,17 @@ def test_scalars_are_encoded_as_in_go(value: object, text: str) -> None:
 @given(st.text(st.characters(exclude_categories=["Cs"])))
 def test_strings_round_trip(text: str) -> None:
     assert json.loads(encode_string(text)) == text
+
+
+def test_responses_declare_their_fields_in_the_order_of_their_numbers() -> None:
+    """Go writes fields as they are declared, and `encode` by number."""
+    types = rpc_pb2.DESCRIPTOR.message_types_by_name
+    remaining = [one for name, one in types.items() if name.endswith("Response")]
+    checked = set()
+    while remaining:
+        message = remaining.pop()
+        checked.add(message)
+        numbers = [field.number for field in message.fields]
+        assert numbers == sorted(numbers), message.name
+        remaining += {field.message_type for field in message.fields} - checked - {None}
+    assert KeyValue.DESCRIPTOR in checked
