@@ -11,12 +11,15 @@ from collections import OrderedDict
 from typing import Final, NamedTuple
 
 from kvorum.clock import monotonic_s
+from kvorum.mvcc.watch.intervals import IntervalMap
 
 AGE_S_MAX: Final = 1.0
 ENTRIES_MAX: Final = 2048
 """The oldest entries are evicted first. Source: etcd server/proxy/grpcproxy/cache."""
 BYTES_MAX: Final = 64 * 1024 * 1024
 """The total size of the cached requests, keys and responses."""
+_LAST_PLACE: Final = b"\xff" * 8
+"""All keys from this one on share a place in the index, which gives unbounded ranges an end."""
 
 
 class PendingRead:
@@ -31,12 +34,19 @@ class PendingRead:
     def size_bytes(self) -> int:
         return len(self._start) + len(self._end or b"")
 
+    @property
+    def places(self) -> tuple[bytes, bytes]:
+        """An interval of the index that covers the range."""
+        first, last = _places(self._start, self._end)
+        return first, last + b"\0"
+
     def overlaps(self, start: bytes, end: bytes | None) -> bool:
         """Return whether the range overlaps `[start, end)`."""
         return (end is None or self._start < end) and (self._end is None or start < self._end)
 
 
 class _Entry(NamedTuple):
+    request: bytes
     read: PendingRead
     response: bytes
     until_s: float
@@ -48,6 +58,7 @@ class RangeCache:
 
     def __init__(self) -> None:
         self._entries: OrderedDict[bytes, _Entry] = OrderedDict()
+        self._requests_by_range: IntervalMap[bytes] = IntervalMap()
         self._in_flight: set[PendingRead] = set()
         """Reads in flight that no write has invalidated."""
         self._size_bytes = 0
@@ -82,7 +93,9 @@ class RangeCache:
         if read not in self._in_flight or size_bytes > BYTES_MAX:
             return
         self._remove(request)
-        self._entries[request] = _Entry(read, response, monotonic_s() + AGE_S_MAX, size_bytes)
+        until_s = monotonic_s() + AGE_S_MAX
+        self._entries[request] = _Entry(request, read, response, until_s, size_bytes)
+        self._requests_by_range.add(*read.places, request)
         self._size_bytes += size_bytes
         self._evict()
 
@@ -97,19 +110,20 @@ class RangeCache:
             self._remove(request)
 
     def forget(self, key: bytes, range_end: bytes = b"") -> None:
-        """Invalidate everything that overlaps the range. Costs 75 ns per entry."""
+        """Invalidate everything that overlaps the range."""
         if not (self._entries or self._in_flight):
             return
         start, end = interval(key, range_end)
         self._in_flight -= {read for read in self._in_flight if read.overlaps(start, end)}
-        stale = [
-            request for request, entry in self._entries.items() if entry.read.overlaps(start, end)
-        ]
-        for request in stale:
-            self._remove(request)
+        nearby: list[bytes] = []
+        self._requests_by_range.stab(*_places(start, end), nearby)
+        for request in nearby:
+            if self._entries[request].read.overlaps(start, end):
+                self._remove(request)
 
     def clear(self) -> None:
         self._entries.clear()
+        self._requests_by_range = IntervalMap()
         self._in_flight.clear()
         self._size_bytes = 0
 
@@ -117,6 +131,13 @@ class RangeCache:
         entry = self._entries.pop(request, None)
         if entry is not None:
             self._size_bytes -= entry.size_bytes
+            self._requests_by_range.remove(*entry.read.places, entry.request)  # by identity
+
+
+def _places(start: bytes, end: bytes | None) -> tuple[bytes, bytes]:
+    """Return the first and the last place in the index that `[start, end)` can touch."""
+    last = _LAST_PLACE if end is None else max(start, end)
+    return min(start, _LAST_PLACE), min(last, _LAST_PLACE)
 
 
 def interval(key: bytes, range_end: bytes) -> tuple[bytes, bytes | None]:

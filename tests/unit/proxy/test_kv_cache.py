@@ -4,12 +4,15 @@ from __future__ import annotations
 
 import asyncio
 from typing import Any
+from unittest.mock import patch
 
 import pytest
+from hypothesis import given
+from hypothesis import strategies as st
 
 from kvorum.proto.rpc_pb2 import DeleteRangeRequest, PutRequest, RangeRequest, RequestOp, TxnRequest
 from kvorum.proxy import cache as cache_module
-from kvorum.proxy.cache import RangeCache
+from kvorum.proxy.cache import PendingRead, RangeCache, interval
 from kvorum.proxy.connections import Caller
 from kvorum.proxy.kv import CachedKeys
 
@@ -93,3 +96,35 @@ def test_cache_drops_expired_entries(monkeypatch: pytest.MonkeyPatch) -> None:
         monkeypatch.setattr(cache_module, "monotonic_s", lambda now_s=2.0 * number: now_s)
         add(cache, bytes([number]))
     assert len(cache) == 1
+
+
+KEYS = st.sampled_from([b"\0", b"a", b"a\0", b"b", b"\xff", b"\xff" * 9, b"\xff" * 10])
+RANGES = st.tuples(KEYS, KEYS | st.just(b""))
+
+
+@given(st.lists(RANGES, max_size=12), st.lists(RANGES, max_size=3))
+def test_write_invalidates_exactly_the_reads_that_it_overlaps(
+    reads: list[tuple[bytes, bytes]], writes: list[tuple[bytes, bytes]]
+) -> None:
+    cache, pending = RangeCache(), {}
+    with patch.object(cache_module, "monotonic_s", lambda: 0.0):
+        for read in reads:
+            pending[read] = cache.begin_read(*read)
+            cache.add(repr(read).encode(), pending[read], b"response")
+        for write in writes:
+            cache.forget(*write)
+        for read in reads:
+            is_stale = any(pending[read].overlaps(*interval(*write)) for write in writes)
+            assert cache.get(repr(read).encode()) == (None if is_stale else b"response")
+
+
+def test_write_tests_only_the_reads_near_its_key(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(cache_module, "monotonic_s", lambda: 0.0)
+    cache = RangeCache()
+    for number in range(500):
+        add(cache, b"%03d" % number)
+    with patch.object(
+        PendingRead, "overlaps", autospec=True, side_effect=PendingRead.overlaps
+    ) as f:
+        cache.forget(b"250")
+    assert (f.call_count, len(cache)) == (1, 499)

@@ -95,7 +95,7 @@ class WatchIndex:
         if not self._intervals and not self._tail_starts:
             return exact
         groups = list(exact)
-        self._intervals.stab(key, groups)
+        self._intervals.stab(key, key, groups)
         if self._tail_starts:
             groups += self._tail_groups[: bisect_right(self._tail_starts, key)]
         return groups

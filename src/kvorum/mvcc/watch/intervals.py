@@ -85,14 +85,14 @@ class IntervalMap(Generic[T]):
             del self._nodes[order]
             self._root = _remove(self._root, node)
 
-    def stab(self, key: bytes, matches: list[T]) -> None:
-        """Append the values of all intervals that contain `key` to `matches`, unordered."""
+    def stab(self, first: bytes, last: bytes, matches: list[T]) -> None:
+        """Append the values of all intervals with a key of `[first, last]`, unordered."""
         later: list[_Node[T]] = []
         node = self._root
         while True:
-            while node is not None and node.max_end > key:
-                if node.start <= key:
-                    if key < node.end:
+            while node is not None and node.max_end > first:
+                if node.start <= last:
+                    if first < node.end:
                         matches += node.values
                     if node.right is not None:
                         later.append(node.right)

@@ -47,7 +47,7 @@ def test_stab_finds_containing_intervals(
         assert len(tree) == len(orders)
     for key in probes + [start for start, _, _ in model] + [end for _, end, _ in model]:
         found: list[int] = []
-        tree.stab(key, found)
+        tree.stab(key, key, found)
         assert sorted(found) == sorted(v for start, end, v in model if start <= key < end)
 
 
@@ -75,7 +75,8 @@ def test_stab_among_many_prefixes_visits_few_nodes() -> None:
     for number in range(0, 10_000, 97):
         CountingKey.comparisons = 0
         found: list[int] = []
-        tree.stab(CountingKey(b"/%05d/pod" % number), found)
+        key = CountingKey(b"/%05d/pod" % number)
+        tree.stab(key, key, found)
         assert found == [number]
         worst = max(worst, CountingKey.comparisons)
     assert 0 < worst < 150  # 30 levels with up to three comparisons, and some of siblings
