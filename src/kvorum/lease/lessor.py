@@ -368,13 +368,13 @@ class Lessor:
         return lease.ttl, int(lease.expiry - self._clock())
 
     def keys(self, lease_id: int) -> list[bytes]:
-        """Return the attached keys, unordered.
+        """Return the attached keys, in order.
 
         Raises:
             LeaseNotFoundError: the lease does not exist.
         """
         lease = self._lease(lease_id)
-        return list(lease.keys or ())
+        return list(lease.ordered or sorted(lease.keys or ()))
 
     def has_keys(self, lease_id: int) -> bool:
         lease = self._leases.get(lease_id)
