@@ -9,6 +9,7 @@ Source: Raft paper 5.2, 5.4.1; Raft thesis 3.10 (transfer), 4.2.3 (disruptive se
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from enum import StrEnum
 from typing import TYPE_CHECKING, Final
 
@@ -37,6 +38,7 @@ class Campaign(StrEnum):
     TRANSFER = "transfer"
 
 
+_BOOTSTRAP_TERM: Final = 1
 TURN_TICKS: Final = 2
 """The stagger between members that campaign after losing the leader's connection."""
 
@@ -51,6 +53,22 @@ def tick(raft: Raft) -> None:
         raft.election_elapsed = 0
         raft.leader_lost = False  # if this campaign fails, the next timeout is random again
         start(raft, first_campaign(raft))
+
+
+def fast_forward(raft: Raft, is_connected: Callable[[int], bool]) -> None:
+    """Leave only the random part of the timeout of a new cluster's first election.
+
+    The rest protects a leader, and none exists in the term of the bootstrap. If one was elected
+    without this member, its term is at least that of this campaign, so it stays the leader.
+    Without a connected majority the campaign would fail, and the next one wait a whole timeout.
+
+    Source: etcd server/etcdserver/server.go (adjustTicks), which also does so after a restart.
+    """
+    if raft.term != _BOOTSTRAP_TERM or raft.role is not StateRole.FOLLOWER or raft.restart_ticks:
+        return
+    voters = raft.tracker.config.all_voters
+    if 2 * sum(voter == raft.id or is_connected(voter) for voter in voters) > len(voters):
+        raft.election_elapsed = max(raft.election_elapsed, raft.config.election_tick - 1)
 
 
 def _turn(raft: Raft) -> int:
