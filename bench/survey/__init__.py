@@ -1,0 +1,1 @@
+"""The cost of each feature, beside stock etcd: `python -m bench.survey`."""
