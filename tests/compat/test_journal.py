@@ -12,6 +12,7 @@ from tests.support.background import Run, background_runs
 from tests.support.cluster import Cluster
 from tests.support.ops_cli import STATE
 from tests.support.releases import RELEASES, Release
+from tests.support.runbook.endpoints import at
 from tests.support.runbook.local_upgrade import local_cluster, upgrade
 from tests.support.waiting import wait_until
 
@@ -40,6 +41,15 @@ def begin(tmp_path: Path) -> Iterator[Begin]:
 def journal_of(cluster: Cluster) -> Path:
     name = f"kvorum-journal-{cluster.status(0).header.cluster_id:x}.json"
     return Path(STATE["XDG_STATE_HOME"], "kvorum", "journals", name)
+
+
+def hanging_binary(directory: Path) -> Path:
+    path = directory / "etcd"
+    path.write_text(
+        '#!/bin/sh\n[ "$1" = --version ] && echo "Git SHA: kvorum" && exit\nexec sleep 300\n'
+    )
+    path.chmod(0o755)
+    return path
 
 
 @pytest.mark.parametrize("to", ["3.6", pytest.param("3.5", marks=pytest.mark.extended)])
@@ -72,11 +82,7 @@ def test_journal_of_a_pod_resumes_or_rolls_back(
 def test_journal_of_a_process_rolls_back(
     release: Release, cluster: Cluster, begin: Begin, tmp_path: Path
 ) -> None:
-    journal, hanging = journal_of(cluster), tmp_path / "etcd"
-    hanging.write_text(
-        '#!/bin/sh\n[ "$1" = --version ] && echo "Git SHA: kvorum" && exit\nexec sleep 300\n'
-    )
-    hanging.chmod(0o755)
+    journal, hanging = journal_of(cluster), hanging_binary(tmp_path)
     run = begin(*upgrade(cluster, "3.6"), "--local", f"--binary={hanging}", env=release.variables)
     wait_until(lambda: not cluster.running(), lambda: run.text)
     wait_until(lambda: '"process":' in journal.read_text(), "the journal names the new process")
@@ -87,3 +93,22 @@ def test_journal_of_a_process_rolls_back(
     assert RESUMED in run.text
     assert cluster.status(0).version.startswith("3.5")
     assert not journal.exists()
+
+
+@pytest.mark.extended
+def test_journal_of_a_migration_with_an_export_rolls_back(
+    release: Release, begin: Begin, tmp_path: Path
+) -> None:
+    with local_cluster(["stock3.5"]) as cluster:
+        journal, hanging = journal_of(cluster), hanging_binary(tmp_path)
+        words = "migrate", at(cluster), "--local", f"--backup={tmp_path / 'backup'}"
+        run = begin(*words, f"--binary={hanging}", env=release.variables)
+        wait_until(lambda: not cluster.running(), lambda: run.text)
+        wait_until(lambda: '"process":' in journal.read_text(), "the journal names the new process")
+        run.kill()
+        assert '"export":' in journal.read_text()
+
+        run = begin(*words, "--to=etcd")
+        run.wait_done()
+        assert RESUMED in run.text
+        assert not journal.exists()

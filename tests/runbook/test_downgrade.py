@@ -10,17 +10,11 @@ from collections.abc import Iterator
 
 import pytest
 
-from kvorum.storage.bbolt import is_bolt
 from tests.support.cluster import Cluster, command_of, start_cluster
 from tests.support.commands import get, output_of
 from tests.support.params import extended
 from tests.support.runbook.writer import Writer
-from tests.support.servers import under_test_is_stock
 from tests.support.waiting import wait_until
-
-pytestmark = [
-    pytest.mark.skipif(under_test_is_stock(), reason="stock etcd has one format"),
-]
 
 SNAPSHOT_COUNT = 30
 FLAGS = [f"--snapshot-count={SNAPSHOT_COUNT}"]
@@ -50,16 +44,12 @@ def allow_downgrade(cluster: Cluster) -> None:
         cluster.wait_log(index, "The server is ready to downgrade")
 
 
-def is_stocks(cluster: Cluster, index: int) -> bool:
-    return is_bolt(cluster.members[index].data_dir / "member" / "snap" / "db")
-
-
 def stop(cluster: Cluster, index: int) -> None:
     assert cluster.stop(index) == -15
 
 
 def start_as(cluster: Cluster, index: int, kind: str, *flags: str) -> None:
-    """Start a program on the directory as it lies there: nothing is converted in between."""
+    """Start a program on the directory as it lies there."""
     member = cluster.members[index]
     member.command, own = command_of(kind)
     member.extra_flags = [*FLAGS, *own, *flags]
@@ -103,7 +93,6 @@ def test_rolling_downgrade_to_stock_35_and_back_loses_no_writes(
                 cluster.move_leader(first)
                 wait_ended(cluster, last)
             stop(cluster, index)
-            assert is_stocks(cluster, index)
             start_as(cluster, index, "stock3.5", "--experimental-downgrade-check-time=200ms")
             wait_written(writer)
         for index in range(3):
@@ -118,7 +107,7 @@ def test_rolling_downgrade_to_stock_35_and_back_loses_no_writes(
 
 @pytest.mark.parametrize("moved", [extended(0), pytest.param(1, marks=pytest.mark.soak), 2])
 @pytest.mark.extended
-def test_cancelled_downgrade_keeps_format_and_upgrades_again(cluster: Cluster, moved: int) -> None:
+def test_cancelled_downgrade_upgrades_again(cluster: Cluster, moved: int) -> None:
     with Writer(cluster.targets) as writer:
         allow_downgrade(cluster)
         order = leader_second(cluster)
@@ -129,7 +118,6 @@ def test_cancelled_downgrade_keeps_format_and_upgrades_again(cluster: Cluster, m
         downgrade(cluster, "cancel")
         for index in order[moved:]:
             stop(cluster, index)
-            assert not is_stocks(cluster, index)
             start_as(cluster, index, "kvorum")
         for index in order[:moved]:
             stop(cluster, index)

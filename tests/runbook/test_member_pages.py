@@ -9,12 +9,10 @@ import sysconfig
 
 import pytest
 
-from kvorum.storage.bbolt import is_bolt
 from tests.runbook.test_container_init import UNSHARE
 from tests.runbook.test_upgrade_command import move
 from tests.support.calls import Calls
 from tests.support.clients import use_every_kind_of_write
-from tests.support.commands import is_well
 from tests.support.runbook.machine import NOT_HERE
 from tests.support.runbook.manual_operator import Operator
 from tests.support.stock import require_stock
@@ -119,29 +117,18 @@ def test_migrating_page(operator: Operator) -> None:
         init = cluster.members[index].pids()[1]
         return ["nsenter", f"--target={init}", "--pid", "--mount", f"--wd={operator.home}"]
 
-    def has_stock_format(index: int) -> bool:
-        return is_bolt(cluster.members[index].data_dir / "member/snap/db")
-
     operator.open("migrating.md", "Migrate to Kvorum")
     operator.run(prefix=shell_on(0))
     migrate = operator.pending[0]
     operator.run(prefix=shell_on(0))
     operator.repeat(migrate, prefix=shell_on(1))
     operator.run(prefix=shell_on(2))
-    assert not any(map(has_stock_format, range(3)))
     cluster.move_leader(1)
 
     operator.open("migrating.md", "Back to stock etcd")
     operator.run(prefix=shell_on(0))
-    assert has_stock_format(0)
     with Calls(cluster.targets[0]) as calls:
         assert calls.get(b"greeting").kvs[0].value == b"hello"
-
-    cluster.kill(2)
-    wait_until(lambda: not is_well(cluster.members[2].host), "m3 is down")
-    operator.open("migrating.md", "One member by hand")
-    operator.run(on="m3")
-    assert has_stock_format(2)
 
 
 def test_upgrading_page(operator: Operator) -> None:

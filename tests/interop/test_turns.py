@@ -1,0 +1,94 @@
+"""Stock etcd and its tools work on whatever a killed member has left, and Kvorum on stock's."""
+
+from __future__ import annotations
+
+import asyncio
+import json
+import shutil
+from itertools import pairwise
+from pathlib import Path
+
+import pytest
+
+from tests.support.cluster import start_member
+from tests.support.interop.adoption import run_as, state_of, write
+from tests.support.interop.turns import loaded_cluster, take_turn
+from tests.support.params import extended
+from tests.support.programs import run_program
+from tests.support.servers import start_server
+from tests.support.stock import require_bbolt, require_stock
+
+VERSIONS = ("3.4", "3.5", "3.6", "3.7")
+
+
+def test_stock_starts_on_the_directory_of_a_killed_member_and_back() -> None:
+    with loaded_cluster(["kvorum3.6"]) as (cluster, load):
+        take_turn(cluster, load, "stock3.6")
+        take_turn(cluster, load, "kvorum3.6")
+
+
+@pytest.mark.extended
+@pytest.mark.parametrize(("size", "rounds"), [(1, 3), (3, 1)])
+@pytest.mark.parametrize("order", [("kvorum", "stock"), ("stock", "kvorum")], ids="-".join)
+@pytest.mark.parametrize("version", VERSIONS)
+def test_turns_keep_every_acknowledged_change(
+    version: str, order: tuple[str, str], size: int, rounds: int
+) -> None:
+    founder, other = (name + version for name in order)
+    with loaded_cluster([founder] * size) as (cluster, load):
+        for kind in (other, founder) * rounds:
+            take_turn(cluster, load, kind)
+
+
+@pytest.mark.extended
+@pytest.mark.parametrize("size", [1, 3])
+@pytest.mark.parametrize(("older", "newer"), list(pairwise(VERSIONS)))
+def test_turns_after_a_downgrade_and_an_upgrade(older: str, newer: str, size: int) -> None:
+    async def enable_downgrade() -> None:
+        async with load.client() as client:
+            await client.maintenance.downgrade_enable(older)
+
+    with loaded_cluster([f"kvorum{newer}"] * size) as (cluster, load):
+        with load:
+            load.wait_rounds(10)
+            asyncio.run(enable_downgrade())
+            for index in range(size):
+                cluster.wait_log(index, "The server is ready to downgrade")
+        if older == "3.4":  # stock 3.4 knows no downgrade
+            take_turn(cluster, load, "kvorum3.4")
+            cluster.wait_version_everywhere(older)
+        take_turn(cluster, load, f"stock{older}")
+        take_turn(cluster, load, f"kvorum{older}")
+        take_turn(cluster, load, f"stock{older}")
+        take_turn(cluster, load, f"kvorum{newer}")
+        cluster.wait_version_everywhere(newer)
+        take_turn(cluster, load, f"stock{newer}")
+
+
+@pytest.mark.parametrize("version", [extended("3.5"), "3.6", extended("3.7")])
+def test_stock_tools_work_on_the_file_of_a_killed_member(version: str, tmp_path: Path) -> None:
+    def output_of(*words: str | Path) -> str:
+        return run_program(*words, check=True).stdout
+
+    etcdutl, copy = require_stock(version).etcdutl, tmp_path / "copy.db"
+    with start_member(f"kvorum{version}") as server:
+        write(server, "key", 200)
+        before, database = state_of(server), server.data_dir / "member/snap/db"
+        output_of(require_stock(version).etcdctl, f"--endpoints={server.target}", "defrag")
+        server.kill9()  # the defragmentation has committed all writes
+        shutil.copy(database, copy)
+        # etcd-backup-restore deletes a data directory unless this passes.
+        output_of(require_bbolt() / "bbolt", "check", database)
+        if version != "3.5":
+            hashed = json.loads(
+                output_of(etcdutl, "hashkv", shutil.copy(copy, tmp_path / "hashed"), "-wjson")
+            )
+            assert (hashed["hash"], hashed["compactRevision"]) == before.hash_kv
+        output_of(etcdutl, "defrag", f"--data-dir={server.data_dir}")
+        run_as(server, "kvorum", f"--emulated-version={version}")
+        assert state_of(server) == before
+    restored = tmp_path / "restored"
+    output_of(etcdutl, "snapshot", "restore", copy, f"--data-dir={restored}", "--skip-hash-check")
+    with start_server(str(require_stock(version).etcd), data_dir=restored) as server:
+        after = state_of(server)
+        assert (after.keys, after.leases) == (before.keys, before.leases)
