@@ -209,11 +209,12 @@ def upgrade_with_kubeadm(node):
     assert node.objects() == before
 
 
-def repair_stock_on_kvorums_data(node):
+def let_stock_take_a_turn(node):
     before, manifest = node.objects(), "/etc/kubernetes/manifests/etcd.yaml"
     node.run("kubeadm init phase etcd local --config=kubeadm.yaml")
-    node.wait_for("grep --quiet 'invalid database' /var/log/pods/kube-system_etcd-*/etcd/*.log")
-    assert f"back to {IMAGE}" in node.run("kvorum doctor", code=1)
+    node.wait_for("crictl ps --name='^etcd$' -o json | grep userSpecifiedImage | grep -v kvorum")
+    node.wait_for_api()
+    assert node.objects() == before
     node.run(f"sed --in-place 's|image: .*|image: {IMAGE}|' {manifest}")
     node.wait_for_api()
     assert node.objects() == before
@@ -239,7 +240,7 @@ def test_from_stock_to_kvorum_and_back(tmp_path):
             run_the_cronjobs(node)
             restore_the_scheduled_backup(node)
             upgrade_with_kubeadm(node)
-            repair_stock_on_kvorums_data(node)
+            let_stock_take_a_turn(node)
             migrate_back(node)
         except AssertionError:
             print(node.attempt(f"set +e\n{DIAGNOSIS}").stdout)
