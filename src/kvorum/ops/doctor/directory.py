@@ -20,6 +20,8 @@ from kvorum.ops.recovery.survivor import WAL_CHECK, Survivor, rescue_command
 from kvorum.ops.upgrade.preflight import V2_DATA_REMEDIATION
 from kvorum.proto.rpc_pb2 import AlarmMember
 from kvorum.storage.buckets import ALARM, CLUSTER, CLUSTER_VERSION
+from kvorum.storage.bulk import copy_size
+from kvorum.storage.lmdb import is_lmdb
 from kvorum.wal.segments import SEGMENT_BYTES
 
 
@@ -55,6 +57,8 @@ def check_data_dir(data_dir: Path, wal_dir: Path | None) -> Findings:
         ]
         version = database.get(CLUSTER.name, CLUSTER_VERSION)
         size_bytes = database.size_bytes
+        is_old = is_lmdb(member.database)
+        copy_bytes = copy_size(database) if is_old else size_bytes
         v2_keys = read_v2_data(member.snap_dir, wal_dir).keys()
     yield from alarm_findings(ClusterView(0, (), 0, 0, alarms=tuple(alarms)))
     hashed = file_hash_kv(member.database)
@@ -72,8 +76,9 @@ def check_data_dir(data_dir: Path, wal_dir: Path | None) -> Findings:
     free_bytes = shutil.disk_usage(data_dir).free
     value = f"{format_size(free_bytes)} (database: {format_size(size_bytes)})"
     text = f"the database takes {format_size(size_bytes)}, and {format_size(free_bytes)} is free"
-    if free_bytes < size_bytes + SEGMENT_BYTES:
-        fix = "Free disk space: defragmentation writes a second database, and the WAL grows."
+    if free_bytes < copy_bytes + SEGMENT_BYTES:
+        writer = "the conversion at the next start" if is_old else "defragmentation"
+        fix = f"Free disk space: {writer} writes a second database, and the WAL grows."
         yield Finding(Severity.WARNING, Check.DISK_SPACE, target, value, text, fix)
     else:
         yield Finding(Severity.OK, Check.DISK_SPACE, target, value, text)
