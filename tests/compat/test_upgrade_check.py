@@ -8,9 +8,11 @@ from pathlib import Path
 import pytest
 
 from tests.support.certificates import Certificates
-from tests.support.ops_cli import FAILED, answer_of
-from tests.support.programs import start_program
-from tests.support.releases import RELEASES
+from tests.support.network.hosts import NOT_HERE
+from tests.support.ops_cli import FAILED, answer_of, kvorum
+from tests.support.params import extended
+from tests.support.programs import run_program, start_program
+from tests.support.releases import LAST_WITH_LMDB, RELEASES, TODAY, Release
 from tests.support.servers import free_port, is_healthy
 from tests.support.waiting import wait_until
 
@@ -58,3 +60,30 @@ def test_check_at_the_same_etcd_version_reports_a_setting(
         check = "upgrade", "check", f"--endpoints=127.0.0.1:{port}", "--to=3.6"
         findings = answer_of(*check, code=FAILED if blocks else 0)["findings"]
     assert [one["blocks"] for one in findings if named in one["problem"]] == [blocks], findings
+
+
+@pytest.mark.parametrize(
+    ("release", "size", "warns"),
+    [
+        (LAST_WITH_LMDB, "8m", True),
+        extended(LAST_WITH_LMDB, "64m", False),
+        extended(TODAY, "8m", False),
+    ],
+)
+def test_check_and_doctor_warn_of_too_little_space_for_the_conversion(
+    release: Release, size: str, warns: bool, tmp_path: Path
+) -> None:
+    (data := tmp_path / "data").mkdir()
+    script = f'mount -t tmpfs -o size={size} none {data} && exec "$@"'
+    small_disk = ["unshare", "--mount", "sh", "-c", script, "sh"]
+    if run_program(*small_disk, "true").returncode:
+        pytest.skip(NOT_HERE)
+    port, log = free_port(), tmp_path / "log"
+    flags = SETTINGS.format(data=data, port=port, peer=free_port()).split()
+    command = [*small_disk, sys.executable, "-m", "kvorum.cli.etcd", f"--wal-dir={tmp_path}/wal"]
+    variables = {} if release is TODAY else release.extract().variables
+    with start_program(*command, *flags, log=log, env=variables):
+        wait_until(lambda: is_healthy(port), log.read_text)
+        for words in (("upgrade", "check", "--to=3.6"), ("doctor", "--sample-time=0")):
+            done = kvorum(*words, f"--endpoints=127.0.0.1:{port}")
+            assert (done.returncode, "converts its database" in done.stdout) == (0, warns), done
