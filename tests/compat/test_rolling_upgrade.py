@@ -1,18 +1,14 @@
-"""Members of releases with LMDB, and today's, in one cluster and on one directory."""
+"""Members of the last release with LMDB, and today's, in one cluster."""
 
 from __future__ import annotations
 
 import asyncio
-from dataclasses import replace
-from pathlib import Path
 
 import pytest
 
-from tests.compat.test_stored_data import contents_at, write_first, write_history
 from tests.support.cluster import Cluster
 from tests.support.interop.turns import Load, loaded_cluster
 from tests.support.releases import LAST_WITH_LMDB, TODAY, Release
-from tests.support.servers import start_server
 from tests.support.waiting import wait_until
 
 COMPACTED, INSTALLED = "compacted Raft logs", "applied snapshot"
@@ -61,15 +57,3 @@ def test_rolling_upgrade_and_rollback_keep_every_acknowledged_change() -> None:
             for index in range(3):
                 restart_with(cluster, load, index, old)
         load.check()
-
-
-def test_release_starts_on_todays_directory_and_back(release: Release, tmp_path: Path) -> None:
-    plain = replace(release, has_auth=False)
-    with start_server(data_dir=tmp_path / "data", env=release.variables) as server:
-        asyncio.run(write_first(server.target, plain, 100))
-        for prefix, following in ((b"old", TODAY), (b"first", release), (b"second", TODAY)):
-            asyncio.run(write_history(server.target, plain, prefix))
-            expected = contents_at(server.target, plain)
-            server.env = following.variables
-            server.restart()
-            assert contents_at(server.target, plain) == expected

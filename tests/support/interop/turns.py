@@ -53,17 +53,19 @@ class Load(Worker):
         asyncio.run(self._write())
 
     async def _write(self) -> None:
-        async def repeat(write: Callable[[Client, int], Awaitable[None]]) -> None:
-            while not self._stop.is_set():
-                try:
-                    await write(client, next(self._numbers))
-                    self._rounds[write.__name__] += 1
-                except WireError as error:
-                    self._failures[write.__name__] = error.message
+        async def attempt(write: Callable[[Client, int], Awaitable[None]]) -> None:
+            try:
+                await write(client, number)
+                self._rounds[write.__name__] += 1
+            except WireError as error:
+                self._failures[write.__name__] = error.message
                 await asyncio.sleep(PAUSE_S)
 
         async with self.client() as client:
-            await asyncio.gather(*map(repeat, self._writers))
+            while not self._stop.is_set():
+                number = next(self._numbers)
+                await attempt(self._users)  # alone: it would fail the writes in flight on stock
+                await asyncio.gather(*map(attempt, (self._keys, self._leases, self._learners)))
 
     async def _undo(self, fact: Fact, request: Awaitable[object]) -> None:
         self._facts.pop(fact, None)
