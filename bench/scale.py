@@ -36,7 +36,6 @@ from kvorum.mvcc.write import put_fast
 from kvorum.proto.ranges import prefix_end
 from kvorum.proto.rpc_pb2 import RangeRequest
 from kvorum.storage import Backend
-from kvorum.storage.buckets import MARKS
 
 PREFIX = b"bench/"
 KEY_BYTES = 16  # as the load generator makes them
@@ -68,7 +67,7 @@ def fill(folder: Path, keys: int) -> None:
             put_fast(store, b"%b%0*d" % (PREFIX, width, which), value)
             backend.maybe_commit_nowait()
         mark = secrets.token_bytes(saved_index.MARK_BYTES)
-        backend.put(MARKS, mark, b"")
+        backend.set_stamp(mark)
         backend.commit()
         saving = saved_index.Saving(store, mark)
         with database.with_name(saved_index.NAME).open("wb") as file:

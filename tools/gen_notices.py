@@ -25,7 +25,6 @@ BUNDLED = {
     "google-crc32c": ["conda:libcrc32c"],
     "invoke": ["wheel:fluidity-sm", "wheel:lexicon", "wheel:pyyaml"],
     "kvorum": ["wheel:mypy"],  # the runtime of mypyc
-    "lmdb": ["sdist:lib/mdb.c", "sdist:lib/midl.c"],
     "protobuf": ["sdist:utf8_range/utf8_range.c"],
     "pyrage": ["cargo:."],
     "pyyaml": ["conda:yaml"],

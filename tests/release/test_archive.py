@@ -60,7 +60,7 @@ def test_elf_files_need_glibc_2_28_at_most_and_no_path_of_the_build(unpacked):
 def test_each_component_is_listed_with_its_license(unpacked):
     _, *rows = (unpacked / "COMPONENTS.txt").read_text().splitlines()
     names = {row.split()[0] for row in rows}
-    assert names >= {"kvorum", "python", "openssl", "lmdb", "s3fs", "starlette"}
+    assert names >= {"kvorum", "python", "openssl", "uvloop", "s3fs", "starlette"}
     assert sum(" wheel " in row for row in rows) == len([*unpacked.rglob("*.dist-info")])
     texts = {path.parent.name for path in unpacked.glob("licenses/*/*")}
     assert names - texts <= {"libsqlite"}  # in the public domain

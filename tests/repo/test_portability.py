@@ -18,7 +18,6 @@ SERVER_PACKAGES = {
     "bcrypt": "bcrypt",
     "google-crc32c": "google_crc32c",
     "h11": "h11",
-    "lmdb": "lmdb",
     "sortedcontainers": "sortedcontainers",
     "uvloop": "uvloop",
     "wsproto": "wsproto",

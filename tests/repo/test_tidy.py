@@ -238,7 +238,6 @@ def test_no_pinned_path_is_turned_into_its_name() -> None:
 
     assert violations(conversions) == {
         "server/options.py": ["Path(self.data_dir or f'{self.name}.etcd')", "Path(self.wal_dir)"],
-        "storage/lmdb_open.py": ["Path('/proc/self/statm')"],
         # These get text that already leads through the directory's descriptor.
         "server/api/raft.py": ["Path(path)", "Path(path)"],
         "server/workers/conversion.py": ["Path(received)", "Path(target)"],
