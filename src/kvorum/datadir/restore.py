@@ -22,16 +22,25 @@ from kvorum.cluster.ids import hex_id
 from kvorum.cluster.initial_cluster import Resolve, check_advertised, check_distinct, check_named
 from kvorum.cluster.member import Member
 from kvorum.cluster.urls import parse_initial_cluster, parse_urls
-from kvorum.datadir.identity import NewIdentity
+from kvorum.datadir.identity import bumped_row, put_identity
 from kvorum.datadir.inputs import HASH_BYTES, check_readable, has_hash, open_input
 from kvorum.datadir.sha import ChecksumVerifier
 from kvorum.datadir.staging import Staging
 from kvorum.errors import ConfigError, CorruptionError
 from kvorum.logs.logger import Logger
+from kvorum.mvcc.revision import main_of
 from kvorum.proto.etcdserver_pb2 import Metadata
 from kvorum.proto.raftpb import ConfState, HardState, Snapshot, SnapshotMetadata
 from kvorum.resolving import resolve
-from kvorum.storage.bulk import COPY_SIZE_FACTOR, check_buckets, copy_database, copy_size
+from kvorum.storage import Backend
+from kvorum.storage.bulk import (
+    COPY_SIZE_FACTOR,
+    check_buckets,
+    copy_database,
+    copy_file,
+    copy_size,
+    is_fresh_copy,
+)
 from kvorum.storage.files import DatabaseFile, Progress
 from kvorum.storage.lmdb import LmdbFile
 from kvorum.wal import SnapshotFiles, Wal, WalSnapshot
@@ -39,6 +48,7 @@ from kvorum.wal.segments import SEGMENT_BYTES
 
 SPARE_BYTES: Final = 16 << 20
 _MIB: Final = 1 << 20
+_USE_ANOTHER: Final = "copy the file again or use another backup"
 
 NO_HASH: Final = "snapshot missing hash but --skip-hash-check=false"
 BUMP_WITHOUT_MARK: Final = "--mark-compacted required if --revision-bump > 0"
@@ -131,9 +141,7 @@ def _check_integrity(source: DatabaseFile, options: RestoreOptions) -> None:
         # A database of a release up to 0.8.0 never has a trailing hash. Check its rows instead.
         problems = source.check()
         if problems:
-            raise CorruptionError(
-                source.path, None, "; ".join(problems), "copy the file again or use another backup"
-            )
+            raise CorruptionError(source.path, None, "; ".join(problems), _USE_ANOTHER)
     elif not options.skip_hash_check and not has_hash(source.path):
         raise ConfigError(
             f"{NO_HASH}: {source.path} has no trailing SHA-256, so it was truncated or copied "
@@ -147,7 +155,8 @@ def check_disk_space(source: DatabaseFile, staging: Staging) -> None:
         _check_fits(source, staging, source.size_bytes * COPY_SIZE_FACTOR)
     except ConfigError:
         # Stock's snapshots include their free pages. Only reading all rows tells how many.
-        _check_fits(source, staging, copy_size(source))
+        size_bytes = source.size_bytes if is_fresh_copy(source) else copy_size(source)
+        _check_fits(source, staging, size_bytes)
 
 
 def _check_fits(source: DatabaseFile, staging: Staging, database_bytes: int) -> None:
@@ -183,18 +192,7 @@ def _build(
     is_hashed = not (options.skip_hash_check or isinstance(source, LmdbFile))
     with ChecksumVerifier(source.path, skip_last=HASH_BYTES if is_hashed else None) as total:
         try:
-            identity = NewIdentity(source, cluster, options.bump_revision)
-            if options.bump_revision:
-                log.info(
-                    "bumping latest revision",
-                    latest_revision=identity.revision - options.bump_revision,
-                    bump_amount=options.bump_revision,
-                    new_latest_revision=identity.revision,
-                )
-                log.info("marking revision compacted", revision=identity.revision)
-            log.info("Trimming membership information from the backend...")
-            check_buckets(source)
-            copy_database(identity, snap_dir / "db", progress=progress)
+            _write_database(source, options, cluster, snap_dir / "db", log, progress)
         except CorruptionError:
             # A hash mismatch is a more useful error than the first bad page.
             total.check()
@@ -211,6 +209,37 @@ def _build(
         )
     snapshot = write_snapshot(snap_dir, cluster)
     write_wal(wal_dir, cluster, cluster.member_named(options.name), snapshot)
+
+
+def _write_database(
+    source: DatabaseFile,
+    options: RestoreOptions,
+    cluster: Bootstrap,
+    path: Path,
+    log: Logger,
+    progress: Progress | None,
+) -> None:
+    check_buckets(source)
+    row = bumped_row(source, options.bump_revision)
+    if options.bump_revision:
+        log.info(
+            "bumping latest revision",
+            latest_revision=main_of(row) - options.bump_revision,
+            bump_amount=options.bump_revision,
+            new_latest_revision=main_of(row),
+        )
+        log.info("marking revision compacted", revision=main_of(row))
+    log.info("Trimming membership information from the backend...")
+    if is_fresh_copy(source):
+        copy_file(source, path, progress)
+    else:
+        copy_database(source, path, progress=progress)
+    try:
+        backend = Backend.open(path)  # validates every page
+    except CorruptionError as error:
+        raise CorruptionError(source.path, error.offset, error.reason, _USE_ANOTHER) from error
+    with backend:
+        put_identity(backend, cluster, row if options.bump_revision else None)
 
 
 def write_snapshot(directory: Path, cluster: Bootstrap) -> Snapshot:

@@ -1,17 +1,18 @@
-"""Copies the rows of any database into a new, dense bbolt file."""
+"""Copies any database into a new bbolt file without free pages."""
 
 from __future__ import annotations
 
 import os
 import shutil
+from collections.abc import Callable, Iterator
 from functools import partial
 from pathlib import Path
-from typing import Final
+from typing import BinaryIO, Final
 
 from kvorum.durable import start_writeback
 from kvorum.errors import ConfigError
-from kvorum.storage.bbolt import BoltLayout, write_bolt
-from kvorum.storage.bbolt.layout import Source
+from kvorum.storage.bbolt import BoltFile, BoltLayout, write_bolt
+from kvorum.storage.bbolt.layout import CHUNK_BYTES, TXID, Source
 from kvorum.storage.buckets import BUCKETS
 from kvorum.storage.files import DatabaseFile, Progress
 from kvorum.storage.new_database import open_private
@@ -28,28 +29,55 @@ def copy_database(
     stamp: bytes | None = None,
     progress: Progress | None = None,
 ) -> None:
-    """Write the file `path`, and fsync it. A failure deletes it.
+    """Write the rows of `source` densely to the file `path`, and fsync it. A failure deletes it.
 
     Raises:
         CorruptionError: `source` is corrupt.
         OSError: `path` exists, the disk is full, or another system error.
     """
+    write = partial(write_bolt, buckets=_buckets_of(source), stamp=stamp)
+    _create(path, write, source.size_bytes, progress)
+
+
+def is_fresh_copy(source: DatabaseFile) -> bool:
+    """Return whether `source` has no stamp, and no commit that could have freed a page.
+
+    Kvorum's snapshots are such files.
+    """
+    return isinstance(source, BoltFile) and source.meta.txid == TXID and source.stamp is None
+
+
+def copy_file(source: DatabaseFile, path: Path, progress: Progress | None) -> None:
+    """Like `copy_database`, but copy the bytes, without validating them or a snapshot's hash."""
+
+    def write(file: BinaryIO) -> Iterator[int]:
+        with source.path.open("rb") as original:
+            while chunk := original.read(min(CHUNK_BYTES, source.size_bytes - file.tell())):
+                file.write(chunk)
+                yield file.tell()
+
+    _create(path, write, source.size_bytes, progress)
+
+
+def _create(
+    path: Path, write: Callable[[BinaryIO], Iterator[int]], total: int, progress: Progress | None
+) -> None:
     with open(path, "xb", opener=open_private) as file:
         try:
             flushed = 0
-            for done in write_bolt(file, _buckets_of(source), stamp=stamp):
+            for done in write(file):
                 if done - flushed >= WRITEBACK_BYTES:
                     start_writeback(path)
                     flushed = done
-                if progress is not None:  # the source's size only estimates the total
-                    progress(min(done, source.size_bytes - 1), source.size_bytes)
+                if progress is not None:  # the total is only an estimate
+                    progress(min(done, total - 1), total)
             file.flush()
             os.fsync(file.fileno())
         except BaseException:
             path.unlink()
             raise
     if progress is not None:
-        progress(source.size_bytes, source.size_bytes)
+        progress(total, total)
 
 
 def copy_size(source: DatabaseFile) -> int:
