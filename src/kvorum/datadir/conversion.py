@@ -5,10 +5,12 @@
 
 from __future__ import annotations
 
+from functools import partial
 from pathlib import Path
 from typing import Final
 
 from kvorum.clock import monotonic_s
+from kvorum.datadir.ownership import copy_owner
 from kvorum.datadir.stored_state import remove_temp_files
 from kvorum.durable import suggest_remedy
 from kvorum.errors import ConfigError, CorruptionError
@@ -70,7 +72,7 @@ def convert_old_data(
             size_bytes=from_bytes,
         )
         remove_temp_files(snap_dir)
-        convert(database, progress or _log_progress(log))
+        convert(database, progress or _log_progress(log), partial(copy_owner, database))
     except OSError as error:
         name_files(error)
         raise ConfigError(

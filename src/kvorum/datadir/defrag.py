@@ -14,7 +14,7 @@ from pathlib import Path
 from typing import Final
 
 from kvorum.datadir.conversion import convert_old_data
-from kvorum.datadir.ownership import chown_to_member, copy_owner
+from kvorum.datadir.ownership import copy_owner
 from kvorum.datadir.stopped import StoppedMember
 from kvorum.durable import fsync_directory
 from kvorum.golang.text import format_size
@@ -54,10 +54,7 @@ def defrag(data_dir: Path, progress: Progress | None = None) -> DefragResult:
         if isinstance(source, BoltFile):
             _rewrite(source, progress)
             return DefragResult(before_bytes=before, after_bytes=path.stat().st_size)
-    try:
-        convert_old_data(path.parent, NO_LOG, progress=progress, lock_wait_s=0)
-    finally:
-        chown_to_member(path.parent, None)
+    convert_old_data(path.parent, NO_LOG, progress=progress, lock_wait_s=0)
     return DefragResult(before_bytes=before, after_bytes=path.stat().st_size)
 
 

@@ -12,8 +12,7 @@ Source: etcd etcdutl/etcdutl/migrate_command.go, server/storage/schema; docs/fac
 from __future__ import annotations
 
 import os
-from collections.abc import Iterator
-from contextlib import contextmanager, suppress
+from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
@@ -91,24 +90,18 @@ def prepare_for_stock(
     with StoppedMember(data_dir) as member, member.open_database():
         if not force:
             check_no_marker(member.snap_dir, _WITHOUT_V2_DATA)
-    with _keeping_owner(member.snap_dir, wal_dir):
-        was_old = convert_old_data(member.snap_dir, log, progress=progress, lock_wait_s=0)
-        if target is not None:
+    was_old = convert_old_data(member.snap_dir, log, progress=progress, lock_wait_s=0)
+    if target is not None:
+        try:
             _adopt(data_dir, wal_dir, log)  # the new Raft snapshot is made from the stored members
             lower_version(data_dir, wal_dir, target, force=force, log=log)
-        elif not was_old:
-            log.info("the data directory is already in etcd's format", path=str(data_dir))
+        finally:
+            with suppress(FileNotFoundError):
+                chown_to_member(member.snap_dir, wal_dir)
+    elif not was_old:
+        log.info("the data directory is already in etcd's format", path=str(data_dir))
     for kept in sorted(member.snap_dir.glob("v2-data-*.json")):
         log.warn("saved v2 data is not restored; it stays in its file", path=str(kept))
-
-
-@contextmanager
-def _keeping_owner(snap_dir: Path, wal_dir: Path) -> Iterator[None]:
-    try:
-        yield
-    finally:
-        with suppress(FileNotFoundError):
-            chown_to_member(snap_dir, wal_dir)
 
 
 def _adopt(data_dir: Path, wal_dir: Path, log: Logger) -> None:
@@ -149,8 +142,7 @@ def migrate_storage(
                 raise
             log.info("normal migrate failed, trying with force", error=str(error))
             _log_forced(target, log)
-    with _keeping_owner(member.snap_dir, wal_dir):
-        convert_old_data(member.snap_dir, log, progress=progress, lock_wait_s=0)
+    convert_old_data(member.snap_dir, log, progress=progress, lock_wait_s=0)
     with Backend.open(member.database, lock_wait_s=LOCK_WAIT_S) as backend:
         if target < V3_6:
             backend.delete(META, STORAGE_VERSION)

@@ -24,13 +24,13 @@ def copy_owner(original: Path, replacement: Path) -> None:
             raise
 
 
-def chown_to_member(snap_dir: Path, wal_dir: Path | None, *others: Path) -> None:
+def chown_to_member(snap_dir: Path, wal_dir: Path, *others: Path) -> None:
     """If run as root, chown the files in these directories to the owner of `snap_dir`."""
     owner = snap_dir.stat()
     if os.geteuid() != 0 or owner.st_uid == 0:
         return
     # The WAL can be anywhere. Leave another user's directory, and `lost+found`, untouched.
-    if wal_dir is not None and wal_dir.stat().st_uid == owner.st_uid:
+    if wal_dir.stat().st_uid == owner.st_uid:
         for _, directories, files, fd in os.fwalk(wal_dir):
             directories.clear()
             for name in (one for one in files if one.endswith(WAL_SUFFIXES)):

@@ -1,4 +1,4 @@
-"""Sample LMDB and bbolt databases with rows in every bucket."""
+"""Sample databases with rows in every bucket."""
 
 from __future__ import annotations
 
@@ -41,7 +41,7 @@ from tests.support.programs import start_program
 from tests.support.servers import server_environment
 
 LONG_NAME = b"n" * 700
-"""Longer than LMDB's keys."""
+"""Longer than the keys of an old, LMDB database."""
 PASSWORD = b"$2a$10$abcdefghijklmnopqrstuv"
 
 
@@ -55,7 +55,7 @@ def make_database(path: Path, *, keys: int = 50) -> Path:
         client.put(b"key%03d" % n, b"again", lease=7)
     client.delete(b"key001", b"key009")
     client.compact(keys // 2)
-    client.put(b"key002", b"born again" * 620)  # a head and two tails
+    client.put(b"key002", b"born again" * 620)  # in LMDB, a head and two tails
     backend.put(LEASE, lease_key(7), Lease(ID=7, TTL=100).SerializeToString())
     backend.put(ALARM, AlarmMember(memberID=0xABC, alarm=1).SerializeToString(), b"")
     for name in (b"ann", LONG_NAME):
@@ -68,6 +68,7 @@ def make_database(path: Path, *, keys: int = 50) -> Path:
     backend.put(META, CONSISTENT_INDEX, encode_u64(99))
     backend.put(META, TERM, encode_u64(4))
     backend.put(META, CONF_STATE, b'{"voters":[2748],"auto_leave":false}')
+    backend.set_stamp(b"")
     backend.close()
     return path
 

@@ -17,11 +17,14 @@ from kvorum.datadir.hashkv import file_hash_kv
 from kvorum.datadir.status import snapshot_status
 from kvorum.errors import ConfigError, CorruptionError
 from kvorum.storage import Backend
+from kvorum.storage.bbolt import BoltFile
 from kvorum.storage.buckets import KEY
-from kvorum.storage.files import open_database
-from tests.support.datadir.files import make_database, make_snapshot, without_hash
+from tests.support.datadir.files import make_database
 from tests.support.programs import start_program
 from tests.support.seeds import SEED
+from tests.support.storage.old_files import make_old
+
+MARK = b"m" * 16
 
 CODE = (
     "import sys; from pathlib import Path; from kvorum.datadir.defrag import defrag\n"
@@ -37,13 +40,9 @@ def make_member(data_dir: Path, kind: str, *, keys: int = 2000) -> Path:
     with Backend.open(database) as backend:
         for row, _ in list(backend.range(KEY, b"", None))[: keys // 2]:
             backend.delete(KEY, row)
-    if kind == "bbolt":
-        stocks = without_hash(make_snapshot(database, snap / "s"), snap / "bare")
-        stocks.write_bytes(stocks.read_bytes() + bytes(1 << 20))  # the file may be longer
-        stocks.rename(database)
-        (snap / "s").unlink()
-    database.chmod(0o600)
-    (snap / "db-lock").unlink(missing_ok=True)
+        backend.set_stamp(MARK)
+    if kind == "lmdb":
+        make_old(database, marks=[(MARK, b"")])
     return database
 
 
@@ -60,8 +59,8 @@ def test_defrag_shrinks_file_and_keeps_content(kind: str, tmp_path: Path) -> Non
     assert reported[-1][0] == reported[-1][1]
     assert database.stat().st_mode & 0o777 == 0o600
     assert [one.name for one in database.parent.iterdir()] == ["db"]
-    with open_database(database) as source:
-        assert source.kind == kind
+    with BoltFile.open(database) as source:
+        assert source.stamp == MARK
         assert source.check() == []
 
 
@@ -77,7 +76,7 @@ def test_defrag_as_root_keeps_the_owner(kind: str, tmp_path: Path) -> None:
 
 
 def test_running_members_database_is_rejected(tmp_path: Path) -> None:
-    database = make_member(tmp_path, "lmdb")
+    database = make_member(tmp_path, "bbolt")
     with (
         Backend.open(database),
         pytest.raises(ConfigError, match="is in use by a running member; stop that member first"),
@@ -114,7 +113,7 @@ def test_failed_write_leaves_the_old_file(
         raise OSError("no space left on device")
 
     monkeypatch.setattr(defragmenting.os, "replace", fail)
-    with pytest.raises(OSError, match="no space"):
+    with pytest.raises((OSError, ConfigError), match="no space"):
         defrag(tmp_path)
     assert database.read_bytes() == before
     assert [one.name for one in database.parent.iterdir()] == ["db"]

@@ -10,16 +10,17 @@ import pytest
 from kvorum.cluster import v2store
 from kvorum.cluster.members import add_change
 from kvorum.cluster.store import MembershipStore
-from kvorum.datadir.bolt_file import MIGRATING
-from kvorum.datadir.migrate import migrate, parse_target_version
+from kvorum.datadir.adoption import AdoptionOptions, adopt
+from kvorum.datadir.lowering import lower_version
+from kvorum.datadir.migrate import migrate_storage, parse_target_version, prepare_for_stock
+from kvorum.datadir.restore import restore
+from kvorum.datadir.v2data import MARKER
 from kvorum.datadir.wal_version import V3_4, V3_5, V3_6
 from kvorum.errors import ConfigError, CorruptionError
 from kvorum.logs.logger import NO_LOG, Event, Level, Logger
 from kvorum.proto.raftpb import HardState
 from kvorum.proto.versions import Version
-from kvorum.server.bootstrap import open_member
 from kvorum.storage import Backend
-from kvorum.storage.bbolt import is_bolt
 from kvorum.storage.buckets import (
     CLUSTER,
     CLUSTER_VERSION,
@@ -31,9 +32,12 @@ from kvorum.storage.buckets import (
     Bucket,
 )
 from kvorum.storage.files import open_database
+from kvorum.storage.lmdb import is_lmdb
 from kvorum.wal import SnapshotFiles, Wal, WalSnapshot, read_wal, valid_snapshot_entries
+from tests.support.datadir.files import options
 from tests.support.datadir.stock_directory import OTHER, OWN, StockDirectory
-from tests.support.server.members import founding, options_of, put_many, running
+from tests.support.server.members import put_many, running
+from tests.support.storage.old_files import make_old
 
 
 def rows(data_dir: Path, bucket: Bucket) -> dict[bytes, bytes]:
@@ -70,7 +74,13 @@ def stock(tmp_path: Path) -> StockDirectory:
 
 
 def to_stock(data_dir: Path, target: Version | None, *, force: bool = False) -> None:
-    migrate(data_dir, format="etcd", target_version=target, force=force, log=NO_LOG)
+    prepare_for_stock(data_dir, data_dir / "member/wal", target, force=force, log=NO_LOG)
+
+
+def migrate(
+    data_dir: Path, *, target_version: Version, force: bool = False, log: Logger = NO_LOG
+) -> None:
+    migrate_storage(data_dir, data_dir / "member/wal", target_version, force=force, log=log)
 
 
 @pytest.fixture
@@ -78,14 +88,15 @@ def data_dir(tmp_path: Path) -> Path:
     return ours(tmp_path)
 
 
-# Giving back.
+# Lowering the version.
 
 
 @pytest.mark.parametrize("target", [V3_4, V3_5, V3_6], ids=str)
-def test_export_keeps_keys_and_writes_members_to_snapshot(data_dir: Path, target: Version) -> None:
+def test_lowering_keeps_keys_and_writes_members_to_snapshot(
+    data_dir: Path, target: Version
+) -> None:
     before = rows(data_dir, KEY)
     to_stock(data_dir, target)
-    assert is_bolt(data_dir / "member" / "snap" / "db")
     assert rows(data_dir, KEY) == before
     membership, place = newest(data_dir)
     assert [member.name for member in membership.members.values()] == ["m1"]
@@ -93,8 +104,6 @@ def test_export_keeps_keys_and_writes_members_to_snapshot(data_dir: Path, target
     contents = read_wal(data_dir / "member" / "wal", place)
     assert contents.entries == []
     assert contents.hard_state.commit == place.index
-    names = {path.name for path in (data_dir / "member" / "snap").iterdir()}
-    assert {name for name in names if not name.endswith(".snap")} == {"db"}, "no file of Kvorum's"
 
 
 @pytest.mark.parametrize(
@@ -102,29 +111,23 @@ def test_export_keeps_keys_and_writes_members_to_snapshot(data_dir: Path, target
     [(V3_4, set()), (V3_5, {TERM, CONF_STATE}), (V3_6, {TERM, CONF_STATE, STORAGE_VERSION})],
     ids=["3.4", "3.5", "3.6"],
 )
-def test_export_omits_fields_unknown_to_target(
+def test_lowering_a_restore_omits_fields_unknown_to_target(
     data_dir: Path, target: Version, has: set[bytes]
 ) -> None:
-    to_stock(data_dir, target)
-    assert rows(data_dir, META).keys() & {TERM, CONF_STATE, STORAGE_VERSION} == has
-    assert rows(data_dir, CLUSTER)[CLUSTER_VERSION] == str(target).encode()
+    restored = data_dir / "restored"
+    restore(options(data_dir / "member/snap/db", restored, skip_hash_check=True), NO_LOG)
+    lower_version(restored, restored / "member/wal", target, force=False, log=NO_LOG)
+    assert rows(restored, META).keys() & {TERM, CONF_STATE, STORAGE_VERSION} == has
+    assert rows(restored, CLUSTER)[CLUSTER_VERSION] == str(target).encode()
 
 
-def test_export_defaults_to_cluster_version(tmp_path: Path) -> None:
-    data_dir = ours(tmp_path, V3_5)
-    to_stock(data_dir, None)
-    assert newest(data_dir)[0].version == V3_5
-    assert STORAGE_VERSION not in rows(data_dir, META)
-
-
-def test_export_and_import_round_trip(data_dir: Path) -> None:
+@pytest.mark.parametrize("target", [V3_4, V3_5], ids=str)
+def test_member_starts_again_after_lowering(data_dir: Path, target: Version) -> None:
     before = rows(data_dir, KEY)
-    to_stock(data_dir, V3_5)
-    migrate(data_dir, format="kvorum", log=NO_LOG)
-    assert not is_bolt(data_dir / "member" / "snap" / "db")
-    assert rows(data_dir, KEY) == before
+    to_stock(data_dir, target)
+    assert STORAGE_VERSION not in rows(data_dir, META)
     ours(data_dir)
-    assert len(rows(data_dir, KEY)) > len(before)
+    assert rows(data_dir, KEY).items() > before.items()
 
 
 def test_commit_index_covers_the_snapshot(data_dir: Path) -> None:
@@ -137,7 +140,7 @@ def test_commit_index_covers_the_snapshot(data_dir: Path) -> None:
     assert newest(data_dir)[1].index > 3
 
 
-def test_export_requires_unknown_entries_to_be_applied(data_dir: Path) -> None:
+def test_lowering_requires_unknown_entries_to_be_applied(data_dir: Path) -> None:
     with Backend.open(data_dir / "member" / "snap" / "db") as backend:
         backend.put(META, b"consistent_index", (2).to_bytes(8, "big"))
     for target, needed in ((V3_4, V3_6), (V3_5, V3_6)):
@@ -147,9 +150,9 @@ def test_export_requires_unknown_entries_to_be_applied(data_dir: Path) -> None:
             "cannot downgrade storage, WAL contains newer entries, as the target version"
             f" ({target}) is lower than the version ({needed}) detected from WAL logs"
         )
-        assert not is_bolt(data_dir / "member" / "snap" / "db")
+        assert rows(data_dir, CLUSTER)[CLUSTER_VERSION] == b"3.6.0"
     to_stock(data_dir, V3_5, force=True)
-    assert is_bolt(data_dir / "member" / "snap" / "db")
+    assert rows(data_dir, CLUSTER)[CLUSTER_VERSION] == b"3.5.0"
 
 
 def large(stock: StockDirectory, version: str = "3.6.0") -> Path:
@@ -157,23 +160,23 @@ def large(stock: StockDirectory, version: str = "3.6.0") -> Path:
     stock.change(add_change(0, OTHER))
     stock.request(cluster_version_set={"ver": version})
     stock.write()
-    migrate(stock.path, format="kvorum", log=NO_LOG)
+    adopt(AdoptionOptions(data_dir=stock.path, wal_dir=stock.wal_dir), NO_LOG)
     return stock.path
 
 
-def test_export_does_not_lower_version_of_larger_cluster(
+def test_lowering_does_not_lower_version_of_larger_cluster(
     stock: StockDirectory,
 ) -> None:
     data_dir = large(stock)
     with pytest.raises(ConfigError, match=r"its 2 members must agree.*`etcdctl downgrade enable"):
         to_stock(data_dir, V3_5)
-    assert not is_bolt(data_dir / "member" / "snap" / "db")
+    assert rows(data_dir, CLUSTER)[CLUSTER_VERSION] == b"3.6.0"
     to_stock(data_dir, V3_5, force=True)
     membership, _ = newest(data_dir)
     assert (set(membership.members), membership.version) == ({OWN.id, OTHER.id}, V3_5)
 
 
-def test_export_keeps_agreed_cluster_version(stock: StockDirectory) -> None:
+def test_lowering_keeps_agreed_cluster_version(stock: StockDirectory) -> None:
     """The leader has not lowered it yet; stock etcd 3.5 goes by the permission until then."""
     data_dir = large(stock)
     with Backend.open(data_dir / "member" / "snap" / "db") as backend:
@@ -184,7 +187,7 @@ def test_export_keeps_agreed_cluster_version(stock: StockDirectory) -> None:
     assert newest(data_dir)[0].version == V3_6
 
 
-def test_export_below_3_5_is_rejected_with_restart_advice(
+def test_lowering_below_3_5_is_rejected_with_restart_advice(
     stock: StockDirectory,
 ) -> None:
     data_dir = large(stock, "3.5.0")
@@ -192,28 +195,45 @@ def test_export_below_3_5_is_rejected_with_restart_advice(
         to_stock(data_dir, V3_4)
 
 
-def test_export_of_larger_cluster_at_target_version_succeeds(stock: StockDirectory) -> None:
+def test_lowering_of_larger_cluster_at_target_version_succeeds(stock: StockDirectory) -> None:
     """Before the last member moves: the cluster is still at the old version."""
     stock.change(add_change(0, OTHER))
     stock.v2("PUT", "/0/version", "3.5.0")
     stock.write()
-    migrate(stock.path, format="kvorum", log=NO_LOG)
-    to_stock(stock.path, None)
-    assert newest(stock.path)[0].version == V3_5
+    to_stock(stock.path, V3_5)
+    membership, _ = newest(stock.path)
+    assert (set(membership.members), membership.version) == ({OWN.id, OTHER.id}, V3_5)
+
+
+def test_lowering_drops_no_v2_data(stock: StockDirectory) -> None:
+    stock.v2("PUT", "/1/a", "value")
+    stock.write()
+    before = stock.files()
+    with pytest.raises(ConfigError, match="contains v2 data"):
+        to_stock(stock.path, V3_5)
+    assert stock.files() == before
+
+
+def test_directory_that_lacks_v2_data_is_refused_for_stock(data_dir: Path) -> None:
+    (data_dir / "member/snap" / MARKER).write_text("1 key (/a)")
+    with pytest.raises(ConfigError, match="A stock member on this directory would lack it"):
+        to_stock(data_dir, None)
+    to_stock(data_dir, None, force=True)
 
 
 async def test_running_member_is_rejected(tmp_path: Path) -> None:
     async with running(tmp_path):
-        for kind in ("etcd", "kvorum", None):
-            with pytest.raises(ConfigError, match="in use by a running member"):
-                migrate(tmp_path, format=kind, target_version=V3_5, log=NO_LOG)
-    assert not is_bolt(tmp_path / "member" / "snap" / "db")
+        with pytest.raises(ConfigError, match="in use by a running member"):
+            to_stock(tmp_path, None)
+        with pytest.raises(ConfigError, match="in use by a running member"):
+            migrate(tmp_path, target_version=V3_5)
 
 
 def test_directory_without_a_database_is_rejected(tmp_path: Path) -> None:
-    for kind in ("etcd", "kvorum", None):
-        with pytest.raises(ConfigError, match="no such file or directory"):
-            migrate(tmp_path, format=kind, target_version=V3_5, log=NO_LOG)  # type: ignore[arg-type]
+    with pytest.raises(ConfigError, match="no such file or directory"):
+        to_stock(tmp_path, None)
+    with pytest.raises(ConfigError, match="no such file or directory"):
+        migrate(tmp_path, target_version=V3_5)
 
 
 def test_directory_without_a_log_is_rejected(data_dir: Path) -> None:
@@ -223,46 +243,15 @@ def test_directory_without_a_log_is_rejected(data_dir: Path) -> None:
         to_stock(data_dir, V3_5)
 
 
-def test_migrate_removes_leftovers_of_killed_run(data_dir: Path) -> None:
-    left = data_dir / "member" / "snap" / MIGRATING
-    left.write_bytes(b"half")
-    open_member(options_of(data_dir), founding, NO_LOG).close()
-    assert not left.exists()
-    left.write_bytes(b"half")
-    to_stock(data_dir, V3_5)
-    assert not left.exists()
-
-
-def test_migrate_to_current_format_does_nothing(stock: StockDirectory) -> None:
+def test_format_etcd_converts_only_old_data(stock: StockDirectory) -> None:
     stock.write()
     before = stock.files()
-    migrate(stock.path, format="etcd", log=NO_LOG)
+    to_stock(stock.path, None)
     assert stock.files() == before
-    migrate(stock.path, format="kvorum", log=NO_LOG)
-    inode = stock.database.stat().st_ino
-    migrate(stock.path, format="kvorum", log=NO_LOG)
-    assert stock.database.stat().st_ino == inode
-
-
-def test_import_can_set_storage_version(stock: StockDirectory) -> None:
-    stock.version = "3.4"
-    stock.write()
-    migrate(stock.path, format="kvorum", target_version=V3_6, log=NO_LOG)
-    assert not is_bolt(stock.database)
-    assert rows(stock.path, META)[STORAGE_VERSION] == b"3.6.0"
-
-
-def test_migrate_reports_progress_to_completion(tmp_path: Path) -> None:
-    reported: list[tuple[int, int]] = []
-    data_dir = ours(tmp_path)
-    migrate(
-        data_dir,
-        format="etcd",
-        log=NO_LOG,
-        progress=lambda done, total: reported.append((done, total)),
-    )
-    size = (data_dir / "member" / "snap" / "db").stat().st_size
-    assert reported[-1] == (size, size)
+    make_old(stock.database)
+    to_stock(stock.path, None)
+    assert not is_lmdb(stock.database)
+    assert rows(stock.path, KEY) == stock.keys
 
 
 # The storage version alone, as stock's `etcdutl migrate`.
@@ -272,19 +261,17 @@ def test_migrate_reports_progress_to_completion(tmp_path: Path) -> None:
 def of_35(request: pytest.FixtureRequest, stock: StockDirectory) -> Path:
     stock.write()
     if request.param == "lmdb":
-        migrate(stock.path, format="kvorum", log=NO_LOG)
+        make_old(stock.database)
     return stock.path
 
 
 def test_storage_version_is_set_and_removed(of_35: Path) -> None:
-    kind = is_bolt(of_35 / "member" / "snap" / "db")
     keys = rows(of_35, KEY)
-    migrate(of_35, target_version=V3_6, log=NO_LOG)
+    migrate(of_35, target_version=V3_6)
     assert rows(of_35, META)[STORAGE_VERSION] == b"3.6.0"
-    migrate(of_35, target_version=V3_5, log=NO_LOG)
+    migrate(of_35, target_version=V3_5)
     assert STORAGE_VERSION not in rows(of_35, META)
     assert rows(of_35, KEY) == keys
-    assert is_bolt(of_35 / "member" / "snap" / "db") == kind
 
 
 def test_migrate_to_current_version_does_nothing(of_35: Path) -> None:
@@ -311,9 +298,9 @@ def test_unreachable_version_is_rejected_unless_forced(
     of_35: Path, target: Version, text: str
 ) -> None:
     with pytest.raises(ConfigError) as caught:
-        migrate(of_35, target_version=target, log=NO_LOG)
+        migrate(of_35, target_version=target)
     assert str(caught.value) == text
-    migrate(of_35, target_version=target, force=True, log=NO_LOG)
+    migrate(of_35, target_version=target, force=True)
     assert rows(of_35, META)[STORAGE_VERSION] == str(target).encode()
 
 
@@ -322,7 +309,7 @@ def test_log_with_entries_of_36_is_rejected_unless_forced(stock: StockDirectory)
     stock.rows = {META: {STORAGE_VERSION: b"3.6.0"}}
     stock.write()
     with pytest.raises(ConfigError) as caught:
-        migrate(stock.path, target_version=V3_5, log=NO_LOG)
+        migrate(stock.path, target_version=V3_5)
     assert str(caught.value) == (
         "cannot downgrade storage, WAL contains newer entries, as the target version (3.5.0) is"
         " lower than the version (3.6.0) detected from WAL logs"
@@ -338,13 +325,7 @@ def test_data_of_34_has_no_storage_version(stock: StockDirectory) -> None:
     stock.version = "3.4"
     stock.write()
     with pytest.raises(ConfigError, match="storage schema version: missing term information"):
-        migrate(stock.path, target_version=V3_6, log=NO_LOG)
-
-
-def test_migration_needs_a_target_or_a_format(stock: StockDirectory) -> None:
-    stock.write()
-    with pytest.raises(ConfigError, match="target-version"):
-        migrate(stock.path, log=NO_LOG)
+        migrate(stock.path, target_version=V3_6)
 
 
 @pytest.mark.parametrize(

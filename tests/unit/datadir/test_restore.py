@@ -27,6 +27,7 @@ from kvorum.wal import Wal
 from tests.support.datadir.files import (
     blocked_restore,
     make_database,
+    make_snapshot,
     names_below,
     options,
     start_restore,
@@ -37,16 +38,21 @@ from tests.support.storage.bbolt.forge import all_rows
 PEER = "http://10.0.0.1:2380"
 
 
-@pytest.mark.parametrize("kind", ["snapshot", "bare", "database"])
+@pytest.mark.parametrize("kind", ["snapshot", "bare", "database", "old"])
 def test_all_backup_kinds_restore_same_member(
     kind: str, request: pytest.FixtureRequest, tmp_path: Path
 ) -> None:
     source: Path = request.getfixturevalue(kind)
-    restore(options(source, tmp_path / "data", skip_hash_check=kind == "bare"), NO_LOG)
+    needs_flag = kind in {"bare", "database"}
+    if needs_flag:
+        with pytest.raises(ConfigError, match="snapshot missing hash"):
+            restore(options(source, tmp_path / "data"), NO_LOG)
+    restore(options(source, tmp_path / "data", skip_hash_check=needs_flag), NO_LOG)
     database = tmp_path / "data/member/snap/db"
     assert verify_data_dir(tmp_path / "data") == []
     assert file_hash_kv(database) == file_hash_kv(source)
     with open_database(source) as old, open_database(database) as new:
+        assert new.stamp is None
         for bucket in (b"key", b"lease", b"alarm", b"auth", b"authUsers", b"authRoles", b"cluster"):
             assert all_rows(new, bucket) == all_rows(old, bucket), bucket
         assert all_rows(new, b"members") == [
@@ -327,8 +333,19 @@ def test_restore_removes_leftovers_of_killed_run(
     assert found == {name for name in before if "restoring" in name}
 
 
+def test_restore_names_the_damaged_page_of_a_copied_file(bare: Path, tmp_path: Path) -> None:
+    content = bytearray(bare.read_bytes())
+    page = content.index(b"value 30") // 4096
+    content[page * 4096 : page * 4096 + 16] = bytes(16)
+    bare.write_bytes(content)
+    with pytest.raises(CorruptionError, match=f"^{bare}.*page"):
+        restore(options(bare, tmp_path / "data", skip_hash_check=True), NO_LOG)
+    assert not list(tmp_path.glob("data*"))
+
+
 @pytest.mark.parametrize("page", range(3))
-def test_restore_rejects_corrupt_lmdb_file(page: int, database: Path, tmp_path: Path) -> None:
+def test_restore_rejects_corrupt_lmdb_file(page: int, old: Path, tmp_path: Path) -> None:
+    database = old
     content = bytearray(database.read_bytes())
     at = len(content) - 4096 * (page + 3)
     content[at : at + 4096] = bytes(4096)
@@ -348,7 +365,7 @@ def test_restore_rejects_corrupt_lmdb_file(page: int, database: Path, tmp_path: 
 def test_kill9_leaves_complete_or_marked_unfinished_directory(
     tmp_path: Path,
 ) -> None:
-    database = make_database(tmp_path / "db", keys=4000)
+    database = make_snapshot(make_database(tmp_path / "db", keys=4000), tmp_path / "snapshot")
     random = Random(SEED)
     outcomes = []
     whole_s = 0.0

@@ -13,9 +13,8 @@ from kvorum.datadir.status import IntegrityError, snapshot_status
 from kvorum.errors import ConfigError, CorruptionError
 from kvorum.mvcc.revision import row_key
 from kvorum.storage import Backend
-from kvorum.storage.buckets import AUTH_USERS, KEY
-from tests.support.datadir.files import LONG_NAME, make_snapshot
-from tests.support.programs import run_python
+from kvorum.storage.buckets import KEY
+from tests.support.datadir.files import make_snapshot
 from tests.support.rows import hash_all
 
 
@@ -30,18 +29,10 @@ def test_database_and_its_snapshot_have_same_status(
         assert ours.hash == hash_all(backend, frozenset())
 
 
-def test_status_of_database_in_use_reflects_last_commit(database: Path) -> None:
-    """In a process of its own: LMDB lets a process open a file once."""
-    with Backend.open(database) as backend:
-        backend.put(AUTH_USERS, LONG_NAME + b"2", b"")
-        backend.commit()
-        code = (
-            "import sys; from pathlib import Path\n"
-            "from kvorum.datadir.status import snapshot_status\n"
-            "print(snapshot_status(Path(sys.argv[1])))"
-        )
-        reported = run_python("-c", code, str(database), check=True).stdout
-    assert reported.strip() == str(snapshot_status(database))
+def test_database_of_a_running_member_is_rejected_beside_a_stale_lock_table(database: Path) -> None:
+    database.with_name("db-lock").touch()
+    with Backend.open(database), pytest.raises(ConfigError, match="in use by a running member"):
+        snapshot_status(database)
 
 
 def test_bbolt_file_in_use_is_rejected(bare: Path) -> None:

@@ -12,6 +12,7 @@ of saved key indexes. The marks become the stamp, so that `db.keys` stays valid.
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from contextlib import ExitStack
 from itertools import chain
 from pathlib import Path
@@ -32,8 +33,10 @@ _COPY_PREFIX: Final = "db.tmp.converting."
 _LOGOUT_PREFIX: Final = b"jwt-logout/"
 
 
-def convert(database: Path, progress: Progress | None = None) -> None:
+def convert(database: Path, progress: Progress, set_owner: Callable[[Path], None]) -> None:
     """Convert `member/snap/db`. The caller holds its lock, and has deleted the temporary files.
+
+    `set_owner` gets each new file.
 
     Raises:
         ConfigError: the disk has too little space. Nothing was changed.
@@ -53,8 +56,10 @@ def convert(database: Path, progress: Progress | None = None) -> None:
             stamp = marks if source is old and len(marks) <= STAMP_BYTES_MAX else b""
             stack.callback(_copy_of(source).unlink, missing_ok=True)
             copy_database(source, _copy_of(source), stamp=stamp, progress=progress)
+            set_owner(_copy_of(source))
         if logouts:
             logout_file.write_logouts(logouts_path, logouts)
+            set_owner(logouts_path)
         for source in reversed(sources):
             source.path.with_name(f"{source.path.name}-lock").unlink(missing_ok=True)
             replace_own(_copy_of(source), source.path)

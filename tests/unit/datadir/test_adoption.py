@@ -17,12 +17,8 @@ from kvorum.cluster import v2store
 from kvorum.cluster.member import Member
 from kvorum.cluster.members import add_change, promote_change, remove_change, update_change
 from kvorum.cluster.versions import DowngradeError
-from kvorum.datadir.import_etcd import (
-    IMPORT_TEMP_NAME,
-    ImportOptions,
-    import_from_etcd,
-    log_progress,
-)
+from kvorum.datadir.adoption import AdoptionOptions, adopt
+from kvorum.datadir.v2data import MARKER
 from kvorum.errors import ConfigError, CorruptionError
 from kvorum.logs.logger import NO_LOG, Event, Level, Logger
 from kvorum.proto.membership_pb2 import Attributes
@@ -30,7 +26,7 @@ from kvorum.proto.raftpb import ConfState
 from kvorum.proto.versions import Version
 from kvorum.server.bootstrap import OpenedMember, open_member
 from kvorum.server.options import V2_SKIP_CHECK
-from kvorum.storage.bbolt import is_bolt
+from kvorum.storage.bbolt import BoltFile
 from kvorum.storage.buckets import (
     ALARM,
     AUTH,
@@ -46,11 +42,14 @@ from kvorum.storage.buckets import (
     STORAGE_VERSION,
     TERM,
     decode_u64,
+    encode_u64,
     member_key,
 )
 from kvorum.wal import WalSnapshot, read_wal
 from tests.support.datadir.stock_directory import OTHER, OWN, TERM_NOW, StockDirectory, write_bolt
+from tests.support.kill_points import killed_copies
 from tests.support.server.members import founding, options_of
+from tests.support.storage.old_files import read_tables
 
 LOCK_WAIT_S = 0.2
 
@@ -64,10 +63,15 @@ def opened(stock: StockDirectory, log: Logger = NO_LOG, **more: Any) -> OpenedMe
     return open_member(options_of(stock.path, **more), founding, log)
 
 
+def stamp_of(database: Path) -> bytes | None:
+    with BoltFile.open(database) as file:
+        return file.stamp
+
+
 def adopt_quickly(stock: StockDirectory) -> None:
     """Without the wait for another process's lock."""
-    options = ImportOptions(data_dir=stock.path, wal_dir=stock.wal_dir, lock_wait_s=LOCK_WAIT_S)
-    import_from_etcd(options, NO_LOG)
+    options = AdoptionOptions(data_dir=stock.path, wal_dir=stock.wal_dir, lock_wait_s=LOCK_WAIT_S)
+    adopt(options, NO_LOG)
 
 
 @contextmanager
@@ -77,10 +81,9 @@ def refused(stock: StockDirectory, error: type[Exception], match: str) -> Iterat
     with pytest.raises(error, match=match) as caught:
         yield caught
     assert stock.files() == before
-    assert is_bolt(stock.database)
 
 
-def test_import_keeps_all_client_rows(stock: StockDirectory) -> None:
+def test_adoption_keeps_all_client_rows(stock: StockDirectory) -> None:
     for number in range(300):
         stock.put(b"key/%d" % number, b"v" * number)
     long_name = b"\x0a" + b"n" * 600
@@ -93,19 +96,52 @@ def test_import_keeps_all_client_rows(stock: StockDirectory) -> None:
         assert dict(member.backend.range(KEY, b"", None)) == stock.keys
         assert dict(member.backend.range(LEASE, b"", None)) == stock.rows[LEASE]
         assert dict(member.backend.range(ALARM, b"", None)) == stock.rows[ALARM]
-    assert not is_bolt(stock.database)
+    assert stamp_of(stock.database) == b""
 
 
-def test_import_runs_once(stock: StockDirectory) -> None:
+def test_adoption_runs_again_only_after_another_program_wrote(stock: StockDirectory) -> None:
+    stock.v2("PUT", "/1/a", "value")
     stock.write()
+    inode = stock.database.stat().st_ino
+    opened(stock, v2_deprecation=V2_SKIP_CHECK).close()
+    assert stock.database.stat().st_ino == inode
     opened(stock).close()
-    before = stock.database.stat().st_ino
-    opened(stock).close()
-    assert stock.database.stat().st_ino == before
+    stock.write_database(stock.database, 2)
+    with refused(stock, ConfigError, "contains v2 data"):
+        opened(stock)
+
+
+def test_adoption_keeps_the_marker_of_v2_data(stock: StockDirectory) -> None:
+    """A stock member that started from Kvorum's files lacks the data too, so it proves nothing."""
+    stock.write()
+    (stock.snap_dir / MARKER).write_text("1 key (/a)")
+    adopt_quickly(stock)
+    assert (stock.snap_dir / MARKER).exists()
+
+
+@pytest.mark.parametrize("has_received", [False, True])
+def test_adoption_killed_at_any_call_has_all_repairs_or_no_stamp(
+    stock: StockDirectory, tmp_path: Path, has_received: bool
+) -> None:
+    stock.snapshot_at = stock.put(b"a", b"")
+    stock.rows = {MEMBERS: {member_key(OTHER.id): OTHER.encode()}}
+    stock.applied = 1 if has_received else 2
+    stock.write()
+    if has_received:
+        stock.write_database(stock.snap_dir / f"{2:016x}.snap.db", 2)
+    before = read_tables(stock.database)
+    copies = killed_copies("adopt", stock.path, tmp_path / "killed")
+    after = read_tables(copies[-1] / "member/snap/db")
+    assert after[MEMBERS.name] == [(member_key(OWN.id), OWN.encode())]
+    for copy in copies:
+        database = copy / "member/snap/db"
+        assert read_tables(database) == (before if stamp_of(database) is None else after)
+        adopt_quickly(StockDirectory(copy))
+        assert (read_tables(database), stamp_of(database)) == (after, b"")
 
 
 @pytest.mark.parametrize("version", ["3.4", "3.5"])
-def test_import_takes_members_from_wal_not_rows(stock: StockDirectory, version: str) -> None:
+def test_adoption_takes_members_from_wal_not_rows(stock: StockDirectory, version: str) -> None:
     """3.5.1 never overwrites a row; a restored directory of 3.4 has those of another cluster."""
     stock.version = version
     attributes = '{"name":"new name","clientURLs":["http://127.0.0.1:1"]}'
@@ -118,7 +154,7 @@ def test_import_takes_members_from_wal_not_rows(stock: StockDirectory, version: 
     stale = Member(id=0x99, peer_urls=("http://127.0.0.1:1",), name="stale")
     stock.rows = {
         MEMBERS: {member_key(0x99): stale.encode()},
-        META: {CONF_STATE: b'{"voters":[153],"auto_leave":false}'},
+        META: {CONF_STATE: b'{"voters":[153],"auto_leave":false}', TERM: encode_u64(1)},
         CLUSTER: {CLUSTER_VERSION: b"3.0.0", DOWNGRADE: b'{"enabled":false}'},
     }
     stock.write()
@@ -137,7 +173,7 @@ def test_import_takes_members_from_wal_not_rows(stock: StockDirectory, version: 
         assert decode_u64(member.backend.get(META, TERM) or b"") == TERM_NOW
 
 
-def test_import_replays_wal_from_snapshot_to_consistent_index(
+def test_adoption_replays_wal_from_snapshot_to_consistent_index(
     stock: StockDirectory,
 ) -> None:
     """What is behind the consistent index is applied by the start; twice would be once too many."""
@@ -157,7 +193,7 @@ def test_import_replays_wal_from_snapshot_to_consistent_index(
         assert member.storage.last_index() == 4
 
 
-def test_import_of_3_6_takes_members_from_database(stock: StockDirectory) -> None:
+def test_adoption_of_3_6_takes_members_from_database(stock: StockDirectory) -> None:
     known = Member(id=OWN.id, peer_urls=("http://127.0.0.1:6",), name="row")
     stock.rows = {
         MEMBERS: {member_key(OWN.id): known.encode()},
@@ -171,7 +207,7 @@ def test_import_of_3_6_takes_members_from_database(stock: StockDirectory) -> Non
         assert member.storage.initial_state()[1].voters == [OWN.id]
 
 
-def test_import_keeps_all_members_of_larger_cluster(stock: StockDirectory) -> None:
+def test_adoption_keeps_all_members_of_larger_cluster(stock: StockDirectory) -> None:
     stock.change(add_change(0, OTHER))
     stock.write()
     with closing(opened(stock)) as member:
@@ -179,7 +215,7 @@ def test_import_keeps_all_members_of_larger_cluster(stock: StockDirectory) -> No
         assert member.storage.initial_state()[1].voters == [OWN.id, OTHER.id]
 
 
-def test_import_rejects_inconsistent_snapshot(stock: StockDirectory) -> None:
+def test_adoption_rejects_inconsistent_snapshot(stock: StockDirectory) -> None:
     stock.snapshot_at = stock.put(b"a", b"")
     stock.snapshot_conf = ConfState(voters=[OWN.id, OTHER.id])
     stock.write()
@@ -187,7 +223,7 @@ def test_import_rejects_inconsistent_snapshot(stock: StockDirectory) -> None:
         opened(stock)
 
 
-def test_import_ignores_snapshot_missing_from_wal(stock: StockDirectory) -> None:
+def test_adoption_ignores_snapshot_missing_from_wal(stock: StockDirectory) -> None:
     stock.put(b"a", b"")
     stock.snapshot_at = 1
     stock.write()
@@ -197,7 +233,7 @@ def test_import_ignores_snapshot_missing_from_wal(stock: StockDirectory) -> None
         assert member.applied_index == 2
 
 
-def test_U14_import_rejects_snapshot_without_database(stock: StockDirectory) -> None:
+def test_U14_adoption_rejects_snapshot_without_database(stock: StockDirectory) -> None:
     stock.snapshot_at = stock.put(b"a", b"")
     stock.write()
     stock.database.unlink()
@@ -216,7 +252,7 @@ def test_database_older_than_the_snapshot_is_rejected(stock: StockDirectory) -> 
 
 
 @pytest.mark.parametrize("old_is_there", [True, False])
-def test_import_installs_database_received_from_leader(
+def test_adoption_installs_database_received_from_leader(
     stock: StockDirectory, old_is_there: bool
 ) -> None:
     """As stock does after a crash between receiving it and giving it its name."""
@@ -234,24 +270,24 @@ def test_import_installs_database_received_from_leader(
     assert not received.exists()
 
 
-def test_import_rejects_database_ahead_of_wal(stock: StockDirectory) -> None:
+def test_adoption_rejects_database_ahead_of_wal(stock: StockDirectory) -> None:
     stock.applied = 5
     stock.write()
     with refused(stock, CorruptionError, "the WAL ends at index 1, but the database has"):
         opened(stock)
 
 
-def test_import_rejects_database_without_wal(stock: StockDirectory) -> None:
+def test_adoption_rejects_database_without_wal(stock: StockDirectory) -> None:
     stock.write()
     for segment in stock.wal_dir.iterdir():
         segment.unlink()
     stock.wal_dir.rmdir()
     with pytest.raises(CorruptionError, match="the WAL is missing, but the database"):
         opened(stock)
-    assert is_bolt(stock.database)
+    assert stamp_of(stock.database) is None
 
 
-def test_import_rejects_foreign_database(stock: StockDirectory) -> None:
+def test_adoption_rejects_foreign_database(stock: StockDirectory) -> None:
     stock.write()
     write_bolt(stock.database, {}, more={b"zettel": {b"a": b"b"}})
     with pytest.raises(ConfigError, match="has a bucket 'zettel' that etcd does not have"):
@@ -275,7 +311,7 @@ def test_cluster_at_a_higher_version_is_rejected_before_anything_is_changed(
         opened(stock, emulated_version="3.4")
 
 
-def test_import_keeps_auth_enabled(stock: StockDirectory) -> None:
+def test_adoption_keeps_auth_enabled(stock: StockDirectory) -> None:
     stock.rows = {AUTH: {AUTH_ENABLED: b"\x01"}}
     stock.write()
     member = opened(stock)
@@ -283,7 +319,7 @@ def test_import_keeps_auth_enabled(stock: StockDirectory) -> None:
     member.close()
 
 
-def test_import_rejects_unknown_unapplied_requests(stock: StockDirectory) -> None:
+def test_adoption_rejects_unknown_unapplied_requests(stock: StockDirectory) -> None:
     stock.request(downgrade_version_test={"ver": "applied"})
     stock.applied = 2
     stock.request(auth_role_add={"name": b"known"})
@@ -293,53 +329,27 @@ def test_import_rejects_unknown_unapplied_requests(stock: StockDirectory) -> Non
         opened(stock)
 
 
-def test_import_removes_leftovers_of_killed_import(stock: StockDirectory) -> None:
+def test_adoption_removes_leftovers_of_killed_process(stock: StockDirectory) -> None:
     stock.write()
-    (stock.snap_dir / IMPORT_TEMP_NAME).write_bytes(b"half")
+    (stock.snap_dir / "db.tmp.1").write_bytes(b"half")
     opened(stock).close()
     assert not list(stock.snap_dir.glob("db.tmp*"))
-    (stock.snap_dir / IMPORT_TEMP_NAME).write_bytes(b"half")
+    (stock.snap_dir / "db.tmp.1").write_bytes(b"half")
     opened(stock).close()
     assert not list(stock.snap_dir.glob("db.tmp*"))
 
 
-def test_import_on_full_disk_leaves_directory_unchanged(
-    stock: StockDirectory, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    stock.write()
-
-    def refuse(*_: object) -> None:
-        raise OSError(28, "No space left on device")
-
-    monkeypatch.setattr("kvorum.storage.bulk.BulkWriter.finish", refuse)
-    with refused(stock, ConfigError, r"No space left.*nothing was changed. Free about"):
-        opened(stock)
-
-
-def test_import_logs_steps_and_duration(stock: StockDirectory) -> None:
+def test_adoption_logs_what_it_found(stock: StockDirectory) -> None:
     stock.put(b"a", b"")
     stock.write()
     events: list[Event] = []
     opened(stock, Logger(events.append, Level.INFO)).close()
     begin, end = events[0], events[1]
-    assert begin.message.startswith("found a data directory of stock etcd; importing it")
+    assert begin.message == "another program wrote the data directory last; adopting it"
     assert begin.fields["storage-version"] == "3.5"
     assert begin.fields["consistent-index"] == 2
     assert begin.fields["members"] == ["a1"]
-    assert end.message == "imported the data directory of stock etcd"
-    assert end.fields["took"].endswith("s")
-
-
-def test_import_logs_progress_at_most_once_a_second(monkeypatch: pytest.MonkeyPatch) -> None:
-    now_s = 100.0
-    monkeypatch.setattr("kvorum.datadir.import_etcd.monotonic_s", lambda: now_s)
-    events: list[Event] = []
-    tell = log_progress(Logger(events.append, Level.INFO), "importing the database")
-    for done in range(0, 100, 10):
-        now_s += 0.3
-        tell(done, 100)
-    assert [event.fields["progress"] for event in events] == ["30%", "70%"]
-    assert events[0].fields["bytes-done"] == 30
+    assert end.message == "adopted the data directory"
 
 
 # Version-2 data. Promise U15: docs/facts/promises.md, "Upgrading".
@@ -388,7 +398,7 @@ def test_U15_version_2_data_is_kept_in_a_file_when_the_check_is_skipped(
     assert warning.fields["path"] == str(kept)
 
 
-def test_import_leaves_wal_unchanged(stock: StockDirectory) -> None:
+def test_adoption_leaves_wal_unchanged(stock: StockDirectory) -> None:
     for number in range(10):
         stock.put(b"%d" % number, b"")
     stock.write()
@@ -404,7 +414,7 @@ def test_import_leaves_wal_unchanged(stock: StockDirectory) -> None:
     ("in_raft", "in_row"),
     [("learner", "voter"), ("voter", "learner"), (None, "voter"), (None, "learner")],
 )
-def test_import_of_36_with_a_member_row_that_contradicts_raft_is_rejected(
+def test_adoption_of_36_with_a_member_row_that_contradicts_raft_is_rejected(
     stock: StockDirectory, in_raft: str | None, in_row: str, snapshot_at: int
 ) -> None:
     """Stock has left such rows. This member would count other quorums than its peers."""
@@ -426,7 +436,7 @@ def test_import_of_36_with_a_member_row_that_contradicts_raft_is_rejected(
 
 
 @pytest.mark.parametrize("is_removed", [False, True])
-def test_import_of_36_needs_a_row_for_each_member_of_raft(
+def test_adoption_of_36_needs_a_row_for_each_member_of_raft(
     stock: StockDirectory, is_removed: bool
 ) -> None:
     """Without the other's row, this member would be a quorum by itself."""
@@ -443,7 +453,7 @@ def test_import_of_36_needs_a_row_for_each_member_of_raft(
             opened(stock)
 
 
-def test_import_of_36_with_a_promoted_learner_keeps_it_a_voter(stock: StockDirectory) -> None:
+def test_adoption_of_36_with_a_promoted_learner_keeps_it_a_voter(stock: StockDirectory) -> None:
     stock.snapshot_at = stock.change(add_change(0, replace(OTHER, is_learner=True)))
     stock.snapshot_conf.learners.append(OTHER.id)
     stock.change(promote_change(0, OTHER.id))

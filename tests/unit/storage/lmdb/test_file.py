@@ -1,22 +1,20 @@
-"""Our database files, read as files: everything is found, nothing is trusted."""
+"""The databases of earlier releases: everything is found, nothing is trusted."""
 
 from __future__ import annotations
 
 import os
-import subprocess
-import sys
-from hashlib import sha256
 from itertools import chain
 from pathlib import Path
 from random import Random
 
+import lmdb
 import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from kvorum.errors import ConfigError, CorruptionError
 from kvorum.proto.kv_pb2 import KeyValue
-from kvorum.storage import Backend, Bucket
+from kvorum.storage import Bucket
 from kvorum.storage.buckets import (
     AUTH_USERS,
     BUCKETS,
@@ -27,26 +25,14 @@ from kvorum.storage.buckets import (
     META,
     encode_u64,
 )
-from kvorum.storage.environment import Row
-from kvorum.storage.files import DatabaseFile, open_database
-from kvorum.storage.lmdb_file import LmdbFile
+from kvorum.storage.files import DatabaseFile, Row, open_database
+from kvorum.storage.lmdb import LmdbFile
+from tests.support.params import extended
 from tests.support.rows import revision_key
 from tests.support.seeds import SEED
+from tests.support.storage.old_files import HEAD_BYTES, KINDS, TAIL_BYTES, write_old
 
 PAGE_BYTES = 4096
-LIVE_READER = """
-import sys
-from hashlib import sha256
-from itertools import chain
-from pathlib import Path
-from kvorum.storage.lmdb_file import LmdbFile
-
-with LmdbFile.open(Path(sys.argv[1]), live=True) as file:
-    print("ready", flush=True)
-    sys.stdin.readline()
-    rows = list(chain.from_iterable(file.rows(b"key")))
-    print(len(rows), sha256(repr(rows).encode()).hexdigest(), flush=True)
-"""
 
 
 def key_value(revision: int, value: bytes) -> Row:
@@ -60,11 +46,8 @@ def key_value(revision: int, value: bytes) -> Row:
     return revision_key(revision, 0), message.SerializeToString()
 
 
-def write(path: Path, rows: dict[Bucket, list[Row]]) -> None:
-    with Backend.open(path, fsync=False) as backend:
-        for bucket, pairs in rows.items():
-            for key, value in pairs:
-                backend.put(bucket, key, value)
+def write(path: Path, rows: dict[Bucket, list[Row]], kind: str = "layout 2") -> Path:
+    return write_old(path, {bucket.name: pairs for bucket, pairs in rows.items()}, kind)
 
 
 def all_rows(file: DatabaseFile, bucket: Bucket, start: bytes = b"") -> list[Row]:
@@ -72,32 +55,30 @@ def all_rows(file: DatabaseFile, bucket: Bucket, start: bytes = b"") -> list[Row
 
 
 @pytest.fixture(scope="module")
-def sample(tmp_path_factory: pytest.TempPathFactory) -> Path:
-    """A file of three levels: short rows, rows with pages of their own, some that were deleted."""
-    rng, path = Random(SEED), tmp_path_factory.mktemp("sample") / "db"
-    with Backend.open(path, fsync=False) as backend:
-        for revision in range(2, 6_000):
-            size = rng.choice((0, 30, 200, 1500)) if revision % 50 else rng.randrange(60_000)
-            backend.put(KEY, *key_value(revision, rng.randbytes(size)))
-        backend.commit()
-        for revision in range(2, 4_000, 3):
-            backend.delete(KEY, revision_key(revision, 0))
-        backend.put(AUTH_USERS, b"a", b"1")
-        backend.put(AUTH_USERS, b"n" * 700, b"2")
-        backend.put(AUTH_USERS, b"z", b"3")
-        backend.put(META, CONSISTENT_INDEX, encode_u64(77))
-    return path
+def expected() -> dict[Bucket, list[Row]]:
+    """Rows for three levels of pages: short ones, and some with pages of their own."""
+    rng, rows = Random(SEED), {bucket: list[Row]() for bucket in BUCKETS}
+    for revision in range(3, 4_500):
+        size = rng.choice((0, 30, 200, 1500)) if revision % 50 else rng.randrange(60_000)
+        rows[KEY].append(key_value(revision, rng.randbytes(size)))
+    rows[AUTH_USERS] = [(b"a", b"1"), (b"n" * 700, b"2"), (b"z", b"3")]
+    rows[META] = [(CONSISTENT_INDEX, encode_u64(77))]
+    return rows
 
 
-def expected_of(path: Path) -> dict[Bucket, list[Row]]:
-    with Backend.open(path) as backend:
-        return {bucket: backend.range(bucket, b"", None) for bucket in BUCKETS}
+@pytest.fixture(scope="module", params=KINDS)
+def sample(
+    request: pytest.FixtureRequest,
+    expected: dict[Bucket, list[Row]],
+    tmp_path_factory: pytest.TempPathFactory,
+) -> Path:
+    return write(tmp_path_factory.mktemp("sample") / "db", expected, request.param)
 
 
-def test_every_row_of_every_bucket_is_read_in_order(sample: Path) -> None:
-    expected = expected_of(sample)
+def test_every_row_of_every_bucket_is_read_in_order(
+    sample: Path, expected: dict[Bucket, list[Row]]
+) -> None:
     with open_database(sample) as file:
-        assert file.kind == "lmdb"
         assert file.bucket_names() == [bucket.name for bucket in BUCKETS]
         for bucket in BUCKETS:
             assert all_rows(file, bucket) == expected[bucket]
@@ -108,16 +89,16 @@ def test_every_row_of_every_bucket_is_read_in_order(sample: Path) -> None:
         assert file.size_bytes >= sum(len(value) for _, value in expected[KEY])
 
 
-def test_range_starts_at_given_key(sample: Path) -> None:
-    expected = expected_of(sample)[KEY]
-    with LmdbFile.open(sample) as file:
-        for place in (0, 1, 17, 4_000, len(expected) - 1):
-            start = expected[place][0]
-            assert next(file.rows(b"key", start))[0] == expected[place]
-            assert file.get(b"key", start) == expected[place][1]
+def test_range_starts_at_given_key(sample: Path, expected: dict[Bucket, list[Row]]) -> None:
+    rows = expected[KEY]
+    with LmdbFile(sample) as file:
+        for place in (0, 1, 17, 4_000, len(rows) - 1):
+            start = rows[place][0]
+            assert next(file.rows(b"key", start))[0] == rows[place]
+            assert file.get(b"key", start) == rows[place][1]
             assert (
                 next(file.rows(b"key", start[:-1] + b"\xff"), [])[:1]
-                == (expected[place + 1 : place + 2])
+                == (rows[place + 1 : place + 2])
             )
         assert file.get(b"key", revision_key(2, 0)) is None
         assert file.get(b"authUsers", b"n" * 700) == b"2"
@@ -125,7 +106,7 @@ def test_range_starts_at_given_key(sample: Path) -> None:
 
 
 def test_row_chunks_are_bounded(sample: Path) -> None:
-    with LmdbFile.open(sample) as file:
+    with LmdbFile(sample) as file:
         for rows in file.rows(b"key"):
             assert sum(len(value) for _, value in rows) < 2 << 20
 
@@ -135,7 +116,7 @@ def test_reading_writes_nothing(sample: Path, tmp_path: Path) -> None:
     path.write_bytes(sample.read_bytes())
     path.chmod(0o400)
     before = path.stat()
-    with LmdbFile.open(path) as file:
+    with LmdbFile(path) as file:
         assert len(all_rows(file, KEY)) > 1000
         assert file.check() == []
     assert os.listdir(tmp_path) == ["copy"]
@@ -145,7 +126,7 @@ def test_reading_writes_nothing(sample: Path, tmp_path: Path) -> None:
 
 def test_new_database_has_empty_buckets(tmp_path: Path) -> None:
     write(tmp_path / "db", {})
-    with LmdbFile.open(tmp_path / "db") as file:
+    with LmdbFile(tmp_path / "db") as file:
         assert [all_rows(file, bucket) for bucket in BUCKETS] == [[] for _ in BUCKETS]
         assert file.last(b"key") is None
         assert file.check() == []
@@ -166,7 +147,7 @@ def test_keys_of_any_length_are_ordered(
     path = tmp_path_factory.mktemp("rows") / "db"
     write(path, {AUTH_USERS: list(rows.items()), MEMBERS: [(b"x", b"y")]})
     expected = sorted(rows.items())
-    with LmdbFile.open(path) as file:
+    with LmdbFile(path) as file:
         assert all_rows(file, AUTH_USERS) == expected
         assert all_rows(file, AUTH_USERS, start) == [row for row in expected if row[0] >= start]
         assert file.last(b"authUsers") == (expected or [None])[-1]
@@ -174,33 +155,12 @@ def test_keys_of_any_length_are_ordered(
             assert file.get(b"authUsers", key) == rows.get(key)
 
 
-# A member goes on writing.
-
-
-@pytest.mark.parametrize("rounds", [1, 30])
-def test_live_reader_keeps_seeing_its_transaction(tmp_path: Path, rounds: int) -> None:
-    path, rng = tmp_path / "db", Random(SEED)
-    with Backend.open(path, fsync=False) as backend:
-        for revision in range(2, 2_000):
-            backend.put(KEY, *key_value(revision, rng.randbytes(500)))
-        backend.commit()
-        rows = backend.range(KEY, b"", None)
-        expected = f"{len(rows)} {sha256(repr(rows).encode()).hexdigest()}\n"
-        with subprocess.Popen(
-            [sys.executable, "-c", LIVE_READER, str(path)],
-            stdin=subprocess.PIPE,
-            stdout=subprocess.PIPE,
-            text=True,
-            env={**os.environ, "PYTHONPATH": os.pathsep.join(sys.path)},
-        ) as reader:
-            assert reader.stdout.readline() == "ready\n"
-            for number in range(rounds):
-                for revision in range(2, 2_000):
-                    backend.put(KEY, *key_value(revision, b"%d" % number * 100))
-                backend.commit()
-            reader.stdin.write("go\n")
-            reader.stdin.flush()
-            assert reader.stdout.readline() == expected
+def test_values_are_joined_at_every_boundary(tmp_path: Path) -> None:
+    edges = (HEAD_BYTES, HEAD_BYTES + 512, 4080, 4080 + TAIL_BYTES, 4592 + TAIL_BYTES, 8176)
+    sizes = [edge + offset for edge in edges for offset in (-1, 0, 1)]
+    rows = [(revision_key(size, 0), Random(size).randbytes(size)) for size in sizes]
+    with LmdbFile(write(tmp_path / "db", {KEY: rows})) as file:
+        assert all_rows(file, KEY) == rows
 
 
 # Damage.
@@ -213,17 +173,26 @@ def drain(path: Path) -> int:
         return sum(len(rows) for name in file.bucket_names() for rows in file.rows(name))
 
 
-@pytest.fixture(scope="module")
-def small(tmp_path_factory: pytest.TempPathFactory) -> Path:
+@pytest.fixture(scope="module", params=["layout 2", extended("format 3")])
+def small(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory) -> Path:
     """A file of some fifty pages with everything in it."""
-    path, rng = tmp_path_factory.mktemp("small") / "db", Random(SEED)
-    with Backend.open(path, fsync=False) as backend:
-        for revision in range(2, 300):
-            size = rng.choice((0, 30, 200, 900)) if revision % 40 else 9_000
-            backend.put(KEY, *key_value(revision, rng.randbytes(size)))
-        backend.put(AUTH_USERS, b"n" * 700, b"2")
-        backend.put(META, CONSISTENT_INDEX, encode_u64(77))
-    return path
+    rng = Random(SEED)
+    sizes = [rng.choice((0, 30, 200, 900)) if number % 40 else 9_000 for number in range(300)]
+    rows = {
+        KEY: [key_value(number, rng.randbytes(size)) for number, size in enumerate(sizes, 2)],
+        AUTH_USERS: [(b"n" * 700, b"2")],
+        META: [(CONSISTENT_INDEX, encode_u64(77))],
+    }
+    return write(tmp_path_factory.mktemp("small") / "db", rows, request.param)
+
+
+@pytest.mark.parametrize("table", [b"1", b"2"])
+def test_missing_tail_is_corruption(tmp_path: Path, table: bytes) -> None:
+    row = revision_key(2, 0)
+    path = write(tmp_path / "db", {KEY: [(row, bytes(6200))]})
+    with lmdb.open(str(path), subdir=False, max_dbs=1) as env, env.begin(write=True) as txn:
+        assert txn.delete(row[:8] + table + row[15:], db=env.open_db(b"kvorum.tails" + table, txn))
+    assert "a part of the row" in refusal(path)
 
 
 @pytest.fixture(scope="module")
@@ -281,6 +250,7 @@ def test_arbitrary_corruption_raises_or_is_harmless(
 
 
 @pytest.mark.slow
+@pytest.mark.parametrize("sample", ["layout 2"], indirect=True)
 def test_page_cycle_does_not_hang(sample: Path, damaged: Path) -> None:
     content, texts = sample.read_bytes(), []
     for page in range(2, len(content) // PAGE_BYTES):
@@ -333,6 +303,6 @@ def test_invalid_rows_for_bucket_are_found(
     tmp_path: Path, bucket: Bucket, row: Row, words: str
 ) -> None:
     write(tmp_path / "db", {bucket: [row]})
-    with LmdbFile.open(tmp_path / "db") as file:
+    with LmdbFile(tmp_path / "db") as file:
         (problem,) = file.check()
     assert words in problem
