@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import json
+import os
 import re
 import shutil
 import subprocess
@@ -19,18 +20,20 @@ import pytest
 
 from kvorum.auth.logouts import Logouts
 from kvorum.client import Client, from_key_range, op_put, prefix_range
+from kvorum.datadir.conversion import convert_old_data
+from kvorum.logs.logger import NO_LOG
 from kvorum.proto.auth_pb2 import Permission
 from kvorum.storage import Backend
-from kvorum.storage.layouts import SPLIT, WHOLE
-from kvorum.storage.lmdb_file import LmdbFile
+from kvorum.storage.lmdb import is_lmdb
 from tests.support.cluster import Cluster, start_cluster
+from tests.support.kill_points import killed_copies
 from tests.support.params import extended
 from tests.support.releases import (
     BEFORE_LAYOUT_2,
     DEADLINE_S,
+    LAST_RELEASE,
     RELEASES,
     TODAY,
-    WITH_LAYOUT_2,
     WITH_LOGOUTS,
     Release,
 )
@@ -203,90 +206,80 @@ def written(release: Release, tmp_path_factory: pytest.TempPathFactory) -> Writt
     return Written(folder, release, at_snapshot, at_stop, at_kill)
 
 
-def check_served(data_dir: Path, release: Release, expected: Contents) -> None:
-    """Check that today's member serves `expected` from the directory, and takes writes."""
+def check_served(data_dir: Path, release: Release, expected: Contents) -> str:
+    """Check that today's member serves `expected` and takes writes. Return its log."""
     with start_server(data_dir=data_dir) as server:
         assert contents_at(server.target, release) == expected
         assert asyncio.run(write_history(server.target, release, b"new")) > expected["revision"]
+        log = server.log_text()
     TODAY.run("etcdutl", "verify", f"--data-dir={data_dir}")
+    return log
 
 
-def test_data_directory_after_a_clean_stop_opens_whole(written: Written) -> None:
-    check_served(written.folder / "stopped", written.release, written.at_stop)
+def test_data_directory_after_a_clean_stop_opens_whole(written: Written, tmp_path: Path) -> None:
+    data_dir = shutil.copytree(written.folder / "stopped", tmp_path / "data")
+    log = check_served(data_dir, written.release, written.at_stop)
+    assert "converted the database" in log
+    assert "adopting" not in log
+    if written.release.commit == LAST_RELEASE.commit:  # its `db.keys` has today's format
+        assert "building the key index from all revisions" not in log
 
 
-def test_data_directory_after_kill_9_opens_whole(written: Written) -> None:
-    check_served(written.folder / "killed", written.release, written.at_kill)
+def test_data_directory_after_kill_9_opens_whole_if_the_conversion_is_killed_too(
+    written: Written, tmp_path: Path
+) -> None:
+    copies = killed_copies("convert", written.folder / "killed", tmp_path / "killed")
+    snap_dirs = [copy / "member/snap" for copy in copies]
+    last_old = max(number for number, one in enumerate(snap_dirs) if is_lmdb(one / "db"))
+    served = shutil.copytree(copies[last_old], tmp_path / "data")
+    converted = (snap_dirs[-1] / "db").read_bytes()
+    for snap_dir in snap_dirs:
+        convert_old_data(snap_dir, NO_LOG)
+        assert (snap_dir / "db").read_bytes() == converted
+        assert sorted(os.listdir(snap_dir)) == sorted(os.listdir(snap_dirs[-1]))
+    check_served(served, written.release, written.at_kill)
 
 
-def layout_of(data_dir: Path) -> int:
-    with LmdbFile.open(data_dir / "member/snap/db") as database:
-        return database.layout
+def test_old_data_is_read_offline_and_restores_without_a_hash(
+    written: Written, tmp_path: Path
+) -> None:
+    database, data_dir = written.folder / "stopped/member/snap/db", tmp_path / "data"
+    TODAY.run("etcdutl", "verify", f"--data-dir={written.folder / 'stopped'}")
+    TODAY.run("etcdutl", "snapshot", "restore", database, f"--data-dir={data_dir}")
+    assert is_lmdb(database)
+    check_served(data_dir, written.release, written.at_stop)
+
+
+def test_lmdb_data_format_3_opens_whole(tmp_path: Path) -> None:
+    release = RELEASES[0].extract()
+    variables = release.variables | {"LMDB_DEFAULT_LIB_VERSION": "1"}
+    with start_server(data_dir=tmp_path / "data", env=variables) as server:
+        asyncio.run(write_first(server.target, release, 1000))
+        asyncio.run(write_history(server.target, release, b"old"))
+        expected = contents_at(server.target, release)
+        server.terminate()
+    assert (tmp_path / "data/member/snap/db").read_bytes()[28] == 3
+    check_served(tmp_path / "data", release, expected)
 
 
 @pytest.mark.parametrize(
-    "release",
-    [*map(extended, BEFORE_LAYOUT_2[:-1]), BEFORE_LAYOUT_2[-1]],
-    ids=lambda release: release.commit[:7],
+    "release", [extended(BEFORE_LAYOUT_2[-1]), LAST_RELEASE], ids=lambda release: release.commit[:7]
 )
-def test_upgrade_can_be_rolled_back_and_a_new_layout_is_refused(
-    release: Release, tmp_path: Path
-) -> None:
-    release = release.extract()
-    old, database = replace(release, has_auth=False), tmp_path / "data/member/snap/db"
-    with start_server(data_dir=tmp_path / "data", env=release.variables) as server:
-        data_dir = f"--data-dir={server.data_dir}"
-
-        def serve_with(one: Release) -> Contents:
-            server.env = one.variables
-            server.restart()
-            return contents_at(server.target, old)
-
-        asyncio.run(write_first(server.target, old, 100))
-        asyncio.run(write_history(server.target, old, b"old"))
-        server.terminate()
-        serve_with(TODAY)
-        asyncio.run(write_history(server.target, old, b"first"))
-        TODAY.run("etcdctl", f"--endpoints={server.target}", "defrag", "--command-timeout=60s")
-        expected = contents_at(server.target, old)
-        server.terminate()
-        TODAY.run("etcdutl", "defrag", data_dir)
-        assert serve_with(release) == expected
-        server.terminate()
-
-        TODAY.run("etcdutl", "migrate", data_dir, "--format=etcd")  # the manual's conversion
-        assert serve_with(TODAY) == expected
-        server.wait_log('"layout":2')
-        server.terminate()
-        before = database.read_bytes()
-        for command in (
-            ("etcd", *server.flags()),
-            ("etcdutl", "defrag", data_dir),
-            ("etcdutl", "migrate", data_dir, "--format=stock"),
-            ("etcdutl", "snapshot", "status", database),
-        ):
-            with pytest.raises(AssertionError, match=r"MDB_INCOMPATIBLE|row with flags 0x0"):
-                release.run(*command)
-            assert database.read_bytes() == before
-
-        TODAY.run("etcdutl", "migrate", data_dir, "--format=etcd")  # and its way back
-        assert serve_with(release) == expected
-
-
-@pytest.mark.parametrize("release", WITH_LAYOUT_2, ids=lambda release: release.commit[:7])
-def test_upgrade_in_layout_2_can_be_rolled_back(release: Release, tmp_path: Path) -> None:
+def test_upgrade_can_be_rolled_back(release: Release, tmp_path: Path) -> None:
+    """An earlier release imports the directory as one of stock etcd."""
     release = replace(release.extract(), has_auth=False)
-    with start_server(data_dir=tmp_path / "data", env=release.variables) as server:
+    with start_server(
+        data_dir=tmp_path / "data", extra_flags=FLAGS, env=release.variables
+    ) as server:
         asyncio.run(write_first(server.target, release, 100))
-        for prefix, following in ((b"old", TODAY), (b"new", release)):
+        for prefix, following in ((b"old", TODAY), (b"new", release), (b"again", TODAY)):
             asyncio.run(write_history(server.target, release, prefix))
-            TODAY.run("etcdctl", f"--endpoints={server.target}", "defrag", "--command-timeout=60s")
             expected = contents_at(server.target, release)
             server.terminate()
-            assert layout_of(server.data_dir) == SPLIT
             server.env = following.variables
             server.restart()
             assert contents_at(server.target, release) == expected
+            assert is_lmdb(server.data_dir / "member/snap/db") == (following is release)
 
 
 @pytest.mark.parametrize("release", WITH_LOGOUTS, ids=lambda release: release.commit[:7])
@@ -308,9 +301,8 @@ def test_jwt_invalidations_survive_an_upgrade(release: Release, tmp_path: Path) 
         server.env = TODAY.variables
         server.restart()
         server.terminate()
-    logouts = Logouts()
     with Backend.open(data_dir / "member/snap/db", fsync=False) as backend:
-        logouts.merge(backend)
+        logouts = Logouts(backend)
     assert logouts.covers(b"app", revision)
     assert not logouts.covers(b"app", revision + 1)
     assert not logouts.covers(b"root", revision)
@@ -336,7 +328,7 @@ def leave_behind(cluster: Cluster, lagging: int, release: Release) -> None:
     wait_until(lambda: all(map(has_compacted, others)), "a Raft log is not compacted")
 
 
-def test_member_keeps_its_layout_through_snapshots_from_another() -> None:
+def test_members_exchange_snapshots_with_a_release_before_layout_2() -> None:
     release = BEFORE_LAYOUT_2[-1].extract()
     old = replace(release, has_auth=False)
     with start_cluster((), wait=False) as cluster:
@@ -355,9 +347,6 @@ def test_member_keeps_its_layout_through_snapshots_from_another() -> None:
                 member.log_text,
             )
             cluster.wait_equal_hashes()
-        for index in range(3):
-            cluster.kill(index)
-        assert [layout_of(one.data_dir) for one in cluster.members] == [SPLIT, SPLIT, WHOLE]
 
 
 def test_snapshot_file_restores_whole(written: Written, tmp_path: Path) -> None:

@@ -11,8 +11,8 @@ from pathlib import Path
 
 import pytest
 
-from kvorum.datadir.import_etcd import ImportOptions, import_from_etcd
-from kvorum.datadir.migrate import migrate, parse_target_version
+from kvorum.datadir.adoption import AdoptionOptions, adopt
+from kvorum.datadir.migrate import parse_target_version, prepare_for_stock
 from kvorum.datadir.wal_version import V3_4
 from kvorum.errors import ConfigError
 from kvorum.logs.logger import NO_LOG
@@ -51,7 +51,8 @@ pytestmark = [
 
 def give_back(server: Server, version: str) -> None:
     target = parse_target_version(version, lowest=V3_4)
-    migrate(server.data_dir, target_version=target, format="etcd", log=NO_LOG)
+    wal_dir = server.data_dir / "member/wal"
+    prepare_for_stock(server.data_dir, wal_dir, target, force=False, log=NO_LOG)
 
 
 @pytest.mark.parametrize(
@@ -111,15 +112,12 @@ def test_adoption_with_emulated_version_keeps_cluster_version(version: str, emul
         write(server, "kvorum", 120)
         ours = state_of(server)
         server.kill9()
-        start(server)
-        server.terminate()
-        migrate(server.data_dir, format="etcd", log=NO_LOG)
         run_as(server, f"stock{emulated}")
         assert state_of(server) == ours
 
 
 @pytest.mark.parametrize("version", [extended("3.4"), extended("3.5"), "3.6"])
-def test_export_of_an_only_member_starts_on_an_older_stock(version: str) -> None:
+def test_lowered_only_member_starts_on_an_older_stock(version: str) -> None:
     with start_server("kvorum", extra_flags=["--emulated-version=3.7"]) as server:
         write(server, "kvorum", 20)
         ours = state_of(server)
@@ -185,7 +183,6 @@ def test_adoption_keeps_cluster_membership() -> None:
 
         for server in (first, second):
             check_adopted(server.data_dir, expected, removed)
-            migrate(server.data_dir, format="etcd", log=NO_LOG)
             server.start()
         cluster.wait_healthy(0, 1)
         found = state_of(second)
@@ -208,13 +205,13 @@ def check_adopted(data_dir: Path, expected: State, removed: int) -> None:
 def test_adoption_rejects_directory_in_use() -> None:
     with start_server("stock3.5") as server:
         write(server, "stock", 20)
-        options = ImportOptions(
+        options = AdoptionOptions(
             data_dir=server.data_dir,
             wal_dir=server.data_dir / "member" / "wal",
             lock_wait_s=0.2,
         )
         with pytest.raises(ConfigError, match="is in use by another process"):
-            import_from_etcd(options, NO_LOG)
+            adopt(options, NO_LOG)
         with pytest.raises(ConfigError, match="is in use by a running member"):
-            migrate(server.data_dir, format="kvorum", log=NO_LOG)
+            give_back(server, "3.5")
         write(server, "more", 20)

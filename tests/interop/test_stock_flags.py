@@ -36,8 +36,7 @@ OURS_ALONE = {
     "etcdctl snapshot status": {None: "3.5 has it"},
     "etcdutl inspect": {None: "stock has programs of their own for it"},
     "etcdutl migrate": {
-        "format": "directories of ours and of stock's",
-        "skip-v2-check": "with --format=kvorum",
+        "format": "old data of ours, and the cluster version",
         "wal-dir": "members with --wal-dir",
     },
     "etcdutl snapshot save": {None: "3.5 has it; it tells where to find the command"},

@@ -8,7 +8,7 @@ import urllib.request
 
 import pytest
 
-from kvorum.datadir.export_etcd import export_to_etcd
+from kvorum.datadir.migrate import prepare_for_stock
 from kvorum.errors import ConfigError
 from kvorum.logs.logger import NO_LOG
 from tests.support.cluster import start_cluster
@@ -57,14 +57,8 @@ def test_v2_data_blocks_join_until_check_is_skipped(version, way):
             wait_refusal(ours)
         assert ("applied snapshot" in ours.log_text()) == (way == "snapshot")
         with pytest.raises(ConfigError, match="would lack it"):
-            export_to_etcd(
-                ours.data_dir,
-                ours.data_dir / "member/wal",
-                None,
-                force=False,
-                log=NO_LOG,
-                progress=None,
-            )
+            wal_dir = ours.data_dir / "member/wal"
+            prepare_for_stock(ours.data_dir, wal_dir, None, force=False, log=NO_LOG)
         ours.extra_flags.append(SKIP_CHECK)
         cluster.restart(0)
         ours.extra_flags.remove(SKIP_CHECK)

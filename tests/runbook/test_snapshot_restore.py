@@ -106,7 +106,7 @@ def test_T3_etcdutl_restores_checks_defragments_and_migrates_with_no_server(
         ["migrate", "--data-dir=data", "--format=etcd"],
         ["defrag", "--data-dir=data"],
         ["verify", "--data-dir=data"],
-        ["migrate", "--data-dir=data", "--format=kvorum"],
+        ["migrate", "--data-dir=data", "--format=etcd", "--target-version=3.5"],
         ["verify", "--data-dir=data"],
     ]
     before = etcdutl("hashkv", str(backup / "snapshot.db"), cwd=tmp_path).stdout

@@ -35,7 +35,9 @@ def _main(work: str, directory: Path, parent: Path) -> None:
     for number in count():
         copy = parent / str(number)
         shutil.copytree(directory / "member/snap", copy / "member/snap")
-        if (wal_dir := directory / "member/wal").exists():  # large, and only read
+        if (
+            wal_dir := directory / "member/wal"
+        ).exists():  # large, and only read: copy it before a start
             shutil.copytree(wal_dir, copy / "member/wal", copy_function=os.link)
         if not (pid := os.fork()):
             _kill_at_call(number)

@@ -75,7 +75,7 @@ def make_database(path: Path, *, keys: int = 50) -> Path:
 
 def make_snapshot(database: Path, path: Path) -> Path:
     """A snapshot file of `database`."""
-    with open_database(database) as source, path.open("wb") as file:
+    with open_database(database, lock=False) as source, path.open("wb") as file:
         file.writelines(SnapshotStream(source).chunks())
     return path
 

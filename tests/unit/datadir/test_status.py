@@ -85,12 +85,12 @@ def test_foreign_file_is_rejected(content: bytes, looks_like: str, tmp_path: Pat
         snapshot_status(path)
 
 
-@pytest.mark.parametrize("kind", ["snapshot", "database"])
+@pytest.mark.parametrize("kind", ["snapshot", "database", "old"])
 @pytest.mark.parametrize("part", [0.2, 0.4, 0.6])
 def test_truncated_file_is_rejected(
     kind: str, part: float, request: pytest.FixtureRequest, tmp_path: Path
 ) -> None:
-    content = request.getfixturevalue(kind).read_bytes()
+    content = request.getfixturevalue(kind).read_bytes().rstrip(b"\0")  # a file grows ahead
     path = tmp_path / "cut"
     path.write_bytes(content[: int(len(content) * part)])
     with pytest.raises((CorruptionError, IntegrityError), match=r"trunc|cut|damaged"):

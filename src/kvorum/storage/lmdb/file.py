@@ -184,7 +184,8 @@ class LmdbFile:
         for number in pages.leaves(pages.main):
             rows = pages.leaf(number, previous, SUB_TABLE)
             previous = rows[-1][0]
-            for name, raw in rows:
+            for stored, raw in rows:
+                name = stored.removesuffix(b"\0")  # format 3 has it
                 if (name, raw) == (KEY.name, MARKER):
                     is_split = True
                 else:

@@ -147,7 +147,7 @@ def test_file_output_equals_stream_in_one_pass(count: int, tmp_path: Path) -> No
         sizes = list(write_bolt(file, [(b"key", rows), (b"lease", lambda: iter([]))]))
     assert passes == [1]
     assert sizes[-1] == path.stat().st_size
-    assert path.read_bytes() == build({b"key": rows_of(count, 500), b"lease": []}, 4096)
+    assert path.read_bytes() == build({b"key": rows_of(count, 500), b"lease": []}, 4096, dense=True)
 
 
 @rounds(8_000, 64_000)
