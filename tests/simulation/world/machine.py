@@ -286,7 +286,6 @@ def install(patches: Patches, kernel: Kernel, observe: Callable[[Machine], None]
         "ClientServices": Services,
         "TUNING": SimpleNamespace(applied=lambda mlock: contextlib.nullcontext()),
         "loading_state": contextlib.nullcontext,
-        "export_data_dir": lambda *_: asyncio.sleep(0),
     }.items():
         patches.set(embed, name, value)
     patches.set(GcPauses, "start", lambda _: None)

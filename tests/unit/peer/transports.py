@@ -46,8 +46,6 @@ class RecordingHandler:
         self.snapshots: list[tuple[int, bool]] = []
         self.was_removed = 0
         self.database: list[bytes] = []
-        self.has_leaked_pages = False
-        self.sent_as_lmdb: list[bool] = []
         self.received: list[bytes] = []
         self.fails_with: Exception | None = None
 
@@ -75,23 +73,14 @@ class RecordingHandler:
     def removed_from_cluster(self) -> None:
         self.was_removed += 1
 
-    def indexing_snapshot(self, path: str) -> contextlib.AbstractContextManager[None]:
-        return contextlib.nullcontext()
-
     def retaining_log(self, index: int) -> contextlib.AbstractContextManager[None]:
         return contextlib.nullcontext()
-
-    def database_layout(self) -> int:
-        return 2
 
     def snapshot_dir(self) -> str:
         return self.folder
 
     @asynccontextmanager
-    async def snapshot_bytes(self, message: Message, *, lmdb: bool) -> AsyncIterator[Outgoing]:
-        self.sent_as_lmdb.append(lmdb)
-        if lmdb and self.has_leaked_pages:
-            raise StatusError(Code.INTERNAL, "MDB_INCOMPATIBLE")
+    async def snapshot_bytes(self, message: Message) -> AsyncIterator[Outgoing]:
         yield Outgoing(message, self.database)
 
     async def receive_snapshot(self, message: Message, path: str) -> None:

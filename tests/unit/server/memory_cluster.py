@@ -145,9 +145,8 @@ class _Transport(NoPeers):
 
     async def _transfer(self, message: Message) -> None:
         cluster = self._cluster
-        path = cluster.directory / f"download-{id(message)}"
-        async with self._node.snapshot_bytes(message, lmdb=True) as database:
-            path.write_bytes(b"".join([chunk async for chunk in database]))
+        async with self._node.snapshot_bytes(message) as database:
+            content = b"".join([chunk async for chunk in database])
             sent = database.message
             cluster.snapshots.append(
                 (message.snapshot.metadata.index, sent.snapshot.metadata.index)
@@ -156,7 +155,12 @@ class _Transport(NoPeers):
             receiver = cluster.running.get(message.to)
             if receiver is None or cluster.holds(message):
                 raise PeerError("connection refused")
-            await receiver.raft_api.receive_snapshot(sent, str(path))
+            path = Path(receiver.raft_api.snapshot_dir(), f"tmp{id(message)}")
+            path.write_bytes(content)
+            try:
+                await receiver.raft_api.receive_snapshot(sent, str(path))
+            finally:
+                path.unlink(missing_ok=True)
 
 
 @contextlib.asynccontextmanager
