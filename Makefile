@@ -179,7 +179,6 @@ soak: $(EXTENDED_TOOLS) emulators $(BUILD)  ## long tests, and the randomized on
 	$(PYTEST) -n $(JOBS) --tier=fast
 	$(PYTEST) -n $(PROCESS_JOBS) --tier=integration --tier=extended
 	KVORUM_TEST_FORKS=0 $(SEEDED) --tier=soak
-	KVORUM_ADOPTION_KILLS=40 $(SEEDED) tests/robustness/test_adoption_kill.py
 	KVORUM_ROTATIONS=50 $(SEEDED) tests/robustness/test_certificates.py
 	$(MAKE) soak-aging
 

@@ -56,8 +56,8 @@ def test_v2_data_blocks_join_until_check_is_skipped(version, way):
             ours.start()
             wait_refusal(ours)
         assert ("applied snapshot" in ours.log_text()) == (way == "snapshot")
+        wal_dir = ours.data_dir / "member/wal"
         with pytest.raises(ConfigError, match="would lack it"):
-            wal_dir = ours.data_dir / "member/wal"
             prepare_for_stock(ours.data_dir, wal_dir, None, force=False, log=NO_LOG)
         ours.extra_flags.append(SKIP_CHECK)
         cluster.restart(0)

@@ -1,4 +1,4 @@
-"""After a `kill -9` at any step of an adoption, stock etcd and Kvorum both start with everything."""
+"""After a `kill -9` at any step of an adoption, stock etcd and Kvorum start with everything."""
 
 from __future__ import annotations
 
@@ -22,6 +22,7 @@ def everything(state: State) -> tuple[object, ...]:
     return (state.cluster_id, state.member_id, state.revision, state.keys, state.hash_kv)
 
 
+@pytest.mark.extended
 def test_adoption_survives_kill_9(tmp_path: Path) -> None:
     stock = StockDirectory(tmp_path / "stock")
     for number in range(200):

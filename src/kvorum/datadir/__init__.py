@@ -1,1 +1,1 @@
-"""Offline operations on data directories: import, export, restore, verify, defragment and dump."""
+"""Offline operations on data directories: adopt, convert, restore, verify, defragment, dump."""
