@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from collections import defaultdict
 from collections.abc import Iterator
+from pathlib import Path
 from random import Random
 from typing import Any
 
@@ -31,8 +32,13 @@ PERMISSIONS_MAX = 8
 class _Rows:
     """The part of a `Backend` that the store uses."""
 
+    path = Path("/nonexistent/db")
+
     def __init__(self) -> None:
         self._buckets: dict[bytes, dict[bytes, bytes]] = defaultdict(dict)
+
+    def commit_after(self, prelude: object) -> None:
+        """Do nothing: these rows are never committed."""
 
     def get(self, bucket: Bucket, key: bytes) -> bytes | None:
         return self._buckets[bucket.name].get(key)

@@ -10,7 +10,6 @@ import contextlib
 import traceback
 from collections.abc import Callable, Coroutine
 from math import inf
-from pathlib import Path
 from types import SimpleNamespace
 from typing import TYPE_CHECKING, Any
 
@@ -113,6 +112,16 @@ class Machine:
         """Record a message. Only those that reach a leader can confirm anything."""
         if self.is_leader:
             self.heard_s[sender] = max(sent_s, self.heard_s.get(sender, 0))
+
+    async def call(self, work: Coroutine[Any, Any, Any]) -> Any:
+        """Await `work` on the member's event loop, from a client's."""
+        own, done = asyncio.get_running_loop(), asyncio.Event()
+        task = self.loop.create_task(work)
+        task.add_done_callback(lambda _: own.call_soon(done.set))
+        await done.wait()
+        return task.result()
+
+    # The supervisor.
 
     def start(self) -> None:
         if self.process is not None or self.holds or self.is_removed:

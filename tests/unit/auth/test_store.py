@@ -31,7 +31,7 @@ from kvorum.errors import (
 from kvorum.proto import raft_auth_pb2 as requests
 from kvorum.proto.auth_pb2 import Permission, User
 from kvorum.storage import Backend
-from kvorum.storage.buckets import AUTH, AUTH_REVISION, AUTH_ROLES, AUTH_USERS, MARKS, encode_u64
+from kvorum.storage.buckets import AUTH, AUTH_REVISION, AUTH_ROLES, AUTH_USERS, encode_u64
 from tests.support.seeds import seeds
 
 UMLAUT = b"b\xfcrger"
@@ -231,10 +231,9 @@ def test_restart_or_snapshot_neither_revives_a_jwt_nor_ends_one_without_password
             ended[name] = store.revision
             del no_password[name]
         elif step == 2:
+            backend.commit()
             store = AuthStore(backend, has_newer_rules=True)
         else:  # as a later snapshot from stock
-            for key, _ in backend.range(MARKS, b"", None):
-                backend.delete(MARKS, key)
             backend.put(AUTH, AUTH_REVISION, encode_u64(store.revision + 1))
             store.reload(backend)
         assert all(store.is_logged_out(one, revision - 1) for one, revision in ended.items())

@@ -17,10 +17,11 @@ from kvorum import pinned
 from kvorum.client import Client
 from kvorum.datadir.status import snapshot_status
 from kvorum.embed import Member
-from kvorum.errors import KvorumError, StatusError
+from kvorum.errors import KvorumError, StatusError, StoppedError
 from kvorum.logs.logger import Event, Logger
 from kvorum.pinned import FilesLostError
 from kvorum.server.maintenance import file_monitor
+from kvorum.storage.buckets import META
 from tests.support.embed.clusters import cluster_of_three
 from tests.support.server.members import NEVER_S, put, put_many
 from tests.support.servers import http_request
@@ -137,31 +138,22 @@ async def test_member_without_its_files_touches_no_others(
         await wait_idle(member)
         mistake(data, other)
         before = stamps(data)
-        for request in (
-            server.snapshot_sources.open_for_client,
-            server.maintenance.hash_database,
-            server.maintenance.defragmenter.defragment,
-        ):
-            with pytest.raises(StatusError, match=f"{data}/member/.* was deleted, moved or"):
-                await request()
+        with pytest.raises(StatusError, match=f"{data}/member/.* was deleted, moved or"):
+            await server.maintenance.defragmenter.defragment()
         await server.maintenance.index_saver._save()
         await put(server, b"own")
         server._snapshotter.want(leave_log=False)
-        with pytest.raises(KvorumError, match="was deleted, moved or replaced"):
-            await in_time(member.wait_failed(), TIMEOUT_S)
+        await async_wait_until(server.node.is_stopped)  # its WAL thread has failed
+        server.state.backend.put(META, b"still", b"committed")
+        assert await saved_revision(member, data.with_name("snapshot")) == 3
     assert stamps(data) == before
-
-
-async def test_snapshot_without_the_lock_table_is_refused(data: Path) -> None:
-    async with member_at(data) as member:
-        (data / f"{DATABASE}-lock").unlink()
-        with pytest.raises(StatusError, match="db-lock was deleted or replaced; restart"):
-            await member.server.snapshot_sources.open_for_client()
 
 
 @pytest.mark.usefixtures("fast_monitor")
 @pytest.mark.parametrize("pattern", ["data", f"data/{DATABASE}", "link", "wal", "wal/*.wal"])
-async def test_lost_path_fails_the_member(tmp_path: Path, data: Path, pattern: str) -> None:
+async def test_only_member_without_a_path_gives_a_snapshot_but_takes_no_write(
+    tmp_path: Path, data: Path, pattern: str
+) -> None:
     events: list[Event] = []
     (tmp_path / "wal").mkdir()
     (tmp_path / "link").symlink_to("wal")
@@ -169,43 +161,41 @@ async def test_lost_path_fails_the_member(tmp_path: Path, data: Path, pattern: s
     async with member_at(data, Logger(events.append), **options) as member:
         await wait_idle(member)
         next(tmp_path.glob(pattern)).rename(tmp_path / "moved")
-        with pytest.raises(FilesLostError, match=r"only member .* starts empty"):
-            await in_time(member.wait_failed(), TIMEOUT_S)
+        await async_wait_until(member.server.node.is_stopped)
+        with pytest.raises(StoppedError):
+            await put(member.server, b"lost")
+        assert await saved_revision(member, tmp_path / "snapshot") == 2
+        assert not member.server.failed.done()
+    with pytest.raises(FilesLostError, match=r"only member .* starts empty"):
+        member.server.failed.result()
     messages = [event.message for event in events]
     assert messages.count("the member has lost its files") == 1
 
 
 @pytest.mark.usefixtures("fast_monitor")
-@pytest.mark.parametrize("path", ["/health", "/health?serializable=true", "/readyz", "/livez"])
-async def test_only_member_without_its_files_fails_its_health_checks(data: Path, path: str) -> None:
+async def test_only_member_without_its_files_is_live_but_not_ready(data: Path) -> None:
     async with member_at(data) as member:
         target = member.client_urls[0].removeprefix("http://")
-        assert (await asyncio.to_thread(http_request, target, path)).status == 200
+
+        def statuses() -> list[int]:
+            paths = "/health", "/readyz", "/health?serializable=true", "/livez"
+            return [http_request(target, path).status for path in paths]
+
+        assert await asyncio.to_thread(statuses) == [200] * 4
         await wait_idle(member)
         data.rename(data.with_name("moved"))
-        with pytest.raises(FilesLostError):
-            await in_time(member.wait_failed(), TIMEOUT_S)
-        assert (await asyncio.to_thread(http_request, target, path)).status == 503
+        await async_wait_until(member.server.node.is_stopped)
+        assert await asyncio.to_thread(statuses) == [503, 503, 200, 200]
         assert not member.server.api.is_serving()
 
 
-async def test_lock_table_is_recognized_although_its_inode_number_changes(
-    data: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    """As after a rename on mergerfs with `inodecalc=path-hash`."""
-
-    def renumbered(stat):
-        def wrapper(*arguments, **options):
-            status = stat(*arguments, **options)
-            return os.stat_result((status[0], status.st_ino + 1, *status[2:]))
-
-        return wrapper
-
-    async with member_at(data) as member:
-        with monkeypatch.context() as patch:
-            patch.setattr(os, "stat", renumbered(os.stat))
-            patch.setattr(os, "fstat", renumbered(os.fstat))
-            await (await member.server.snapshot_sources.open_for_client()).close()
+@pytest.mark.slow
+@pytest.mark.usefixtures("fast_monitor")
+async def test_member_with_peers_fails_without_its_files(tmp_path: Path) -> None:
+    async with cluster_of_three(tmp_path) as (_, follower, _):
+        follower.config.data_path.rename(tmp_path / "moved")
+        with pytest.raises(FilesLostError):
+            await in_time(follower.wait_failed(), TIMEOUT_S)
 
 
 @pytest.mark.parametrize("directory", ["new", "own"])

@@ -4,21 +4,19 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Sequence
-from itertools import chain
+from functools import partial
 from pathlib import Path
 from typing import Any
+from unittest.mock import patch
 
-import lmdb
 import pytest
 
 from kvorum.client import Client, op_put
 from kvorum.embed import Member
 from kvorum.errors import NoSpaceError
 from kvorum.server.maintenance import defrag_space, nospace
-from kvorum.storage.buckets import BUCKETS, KEY, REVISION_BYTES
-from kvorum.storage.bulk import BulkWriter
-from kvorum.storage.layouts import HEADS_TABLE
-from kvorum.storage.lmdb_file import LmdbFile
+from kvorum.storage.bbolt import BoltFile, BoltLayout, layout
+from kvorum.storage.buckets import KEY
 from tests.support.embed.clusters import cluster_of_three, member_of, new_url
 from tests.support.embed.quota import FULL, OPTIONS, QUOTA, VALUE, fill, log_of
 from tests.support.rows import revision_key
@@ -97,28 +95,18 @@ async def test_nospace_recovery_tries_again_once_deletions_make_room(tmp_path, m
 
 
 async def leave_thin_pages(directory: Path, peers: dict[str, str]) -> None:
-    """Fill the quota with pages that are a quarter full, as compactions up to 0.5.0 did."""
+    """Fill the quota with pages that are a quarter full, as stock's compactions can leave them."""
     async with member_of(directory, "m1", peers) as member, Client(member.client_urls) as client:
-        for number in range(QUOTA // 4_096):
-            await client.kv.put(b"k%d" % number, bytes(1_050))
+        for number in range(QUOTA // 2_048):
+            await client.kv.put(b"k%d" % number, bytes(500))
         path = member.config.snap_path / "db"
-    thin = path.with_name("thin")
-    with LmdbFile.open(path) as source, BulkWriter(thin) as writer:
-        for bucket in BUCKETS:
-            for key, value in chain.from_iterable(source.rows(bucket.name)):
-                fillers = [key + b"1", key + b"2"] if bucket is KEY else []
-                writer.add(bucket, [(one, value) for one in (key, *fillers)])
-        writer.finish()
-    with lmdb.open(str(thin), subdir=False, max_dbs=1, lock=False) as file:
-        table = file.open_db(HEADS_TABLE)
-        with file.begin(table, write=True) as txn:
-            for key in list(txn.cursor().iternext(values=False)):
-                if len(key) > REVISION_BYTES:
-                    txn.delete(key)
-        path.unlink()
-        file.copy(str(path), compact=True)
+    with BoltFile.open(path) as source, patch.object(layout, "FILL_SHARE", 0.25):
+        buckets = [(name, partial(source.rows, name)) for name in source.bucket_names()]
+        thin = b"".join(BoltLayout(buckets).chunks())
+    path.write_bytes(thin)
 
 
+@pytest.mark.pure
 async def test_nospace_recovery_packs_thin_pages_also_after_a_failure(
     tmp_path, monkeypatch
 ) -> None:

@@ -8,13 +8,13 @@ import pytest
 from kvorum.errors import CorruptionError
 from kvorum.mvcc import restore
 from kvorum.mvcc.keyvalue import encode_put, mod_field
+from kvorum.storage.bbolt import BoltFile
 from kvorum.storage.buckets import (
     FINISHED_COMPACT_REV,
     KEY,
     META,
     SCHEDULED_COMPACT_REV,
 )
-from kvorum.storage.lmdb_file import LmdbFile
 from tests.support.mvcc.stores import Client
 from tests.support.rows import revision_key, tombstone_key
 from tests.support.seeds import SEED
@@ -127,7 +127,7 @@ def test_stepwise_restore_equals_one_pass(client: Client, monkeypatch: pytest.Mo
             client.compact(client.store.revision - 20)
     client.backend.commit()
     client.restart()
-    with LmdbFile.open(client.backend.path) as database:
+    with BoltFile.open(client.backend.path, lock=False) as database:
         read, count = all_steps(restore.read_index(database))
     store = client.store
     assert count > 100

@@ -21,7 +21,7 @@ from kvorum.mvcc.saved_index import MARK_BYTES, Saving
 from kvorum.mvcc.store import Store
 from kvorum.mvcc.version_compat import V3_3, V3_6, Rules
 from kvorum.storage import Backend
-from kvorum.storage.buckets import KEY, MARKS, META, SCHEDULED_COMPACT_REV
+from kvorum.storage.buckets import KEY, META, SCHEDULED_COMPACT_REV
 from tests.support.mvcc.leases import LeaseBook
 from tests.support.mvcc.stores import Client, open_client
 from tests.support.rounds import rounds
@@ -54,7 +54,8 @@ class Saver:
         if self._saving is None:
             self._count += 1
             mark = self._count.to_bytes(MARK_BYTES, "big")
-            self.client.backend.put(MARKS, mark, b"")
+            backend = self.client.backend
+            backend.set_stamp((backend.stamp or b"")[-MARK_BYTES:] + mark)
             self._saving = Saving(self.client.store, mark)
             self._pieces = self._saving.chunks()
             self._written = b""
@@ -277,7 +278,7 @@ def test_index_saved_at_any_step_of_compaction_is_used(rules: Rules) -> None:
 def sum_of_rows(saver: Saver) -> int:
     saver.save()
     keeps = saver.client.store.rules.keep_tombstone_at_compact
-    marks = [mark for mark, _ in saver.client.backend.range(MARKS, b"", None)]
+    marks = [saver.client.backend.stamp[-MARK_BYTES:]]
     return saved_index.read_saved(saver.path, marks, keeps_tombstone=keeps).rows
 
 

@@ -162,28 +162,6 @@ async def test_newer_snapshot_replaces_running_one() -> None:
         assert a.port.snapshots == []
 
 
-async def test_snapshot_falls_back_to_bbolt_if_lmdb_copy_fails() -> None:
-    async with Endpoint(A, limits=PeerLimits(snapshot_retry_s=0.01)) as a, Endpoint(B) as b:
-        a.add_peer(b)
-        for count, leaked in enumerate((False, True, True), 1):
-            a.port.has_leaked_pages = leaked
-            a.transport.send([snapshot()])
-            await async_wait_until(lambda count=count: len(a.port.snapshots) == count)
-        assert a.port.sent_as_lmdb == [True, True, False]
-        assert a.port.snapshots == [(B, True), (B, False), (B, True)]
-
-
-async def test_snapshot_rejected_as_lmdb_twice_is_sent_as_bbolt() -> None:
-    async with Endpoint(A, limits=PeerLimits(snapshot_retry_s=0.01)) as a, Endpoint(B) as b:
-        a.add_peer(b)
-        for count, is_rejected in enumerate((True, True, False, False), 1):
-            b.port.fails_with = OSError("another byte order") if is_rejected else None
-            a.transport.send([snapshot()])
-            await async_wait_until(lambda count=count: len(a.port.snapshots) == count)
-        assert a.port.sent_as_lmdb == [True, True, False, True]
-        assert [ok for _, ok in a.port.snapshots] == [False, False, True, True]
-
-
 async def test_failed_snapshot_is_reported_after_retry_delay() -> None:
     """Raft sends the next one as soon as it hears that the last has not arrived."""
     async with Endpoint(A, limits=PeerLimits(snapshot_retry_s=0.3)) as a:

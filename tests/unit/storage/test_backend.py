@@ -1,5 +1,7 @@
 from __future__ import annotations
 
+import errno
+import os
 import random
 import threading
 import time
@@ -7,7 +9,6 @@ from collections.abc import Iterator
 from pathlib import Path
 from unittest.mock import Mock
 
-import lmdb
 import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
@@ -15,6 +16,8 @@ from hypothesis.stateful import RuleBasedStateMachine, invariant, rule, run_stat
 
 from kvorum.storage import Backend, Bucket, CommitFailedError
 from kvorum.storage.batch import Batch
+from kvorum.storage.bbolt import BoltFile
+from kvorum.storage.bbolt.format import STAMP_BYTES_MAX
 from kvorum.storage.buckets import (
     AUTH_ROLES,
     AUTH_USERS,
@@ -155,7 +158,7 @@ some_buckets = st.sampled_from([AUTH_USERS, AUTH_ROLES])
 
 
 class BackendAgainstDictionary(RuleBasedStateMachine):
-    """Any order of changes, commits and reopenings, with keys around LMDB's limit."""
+    """Any order of changes, commits and reopenings, with keys of many sizes."""
 
     path: Path
 
@@ -331,29 +334,42 @@ def test_commit_calls_hook_without_changes(backend: Backend) -> None:
     assert backend.settled_count == 1
 
 
-@pytest.mark.pure
-def test_batch_can_be_flushed_before_it_counts_as_settled(backend: Backend) -> None:
-    """By the committer: neither the owner nor the log waits for it."""
-    flushed: list[tuple[str, int]] = []
-    flush = backend._environment.sync
+def test_committer_runs_a_prelude_once_before_its_batch(backend: Backend) -> None:
+    calls: list[tuple[str, bytes | None]] = []
 
-    def watch() -> None:
-        flushed.append((threading.current_thread().name, backend.settled_count))
-        flush()
+    def prelude() -> None:
+        with BoltFile.open(backend.path, lock=False) as file:
+            calls.append((threading.current_thread().name, file.get(KEY.name, b"a")))
 
-    backend._environment.sync = watch  # type: ignore[method-assign]
-    for hook in (None, Backend.flush_batch, None):
-        backend.before_commit = hook
-        backend.put(KEY, b"a", b"1")
+    backend.commit_after(prelude)
+    backend.commit_after(prelude)
+    for value in (b"1", b"2"):
+        backend.put(KEY, b"a", value)
         settle(backend)
-    assert flushed == [("commit db", 1)]
+    assert calls == [("commit db", None)]
 
 
-@pytest.mark.pure
-def test_batch_whose_flush_failed_is_never_settled(path: Path) -> None:
-    backend = open_backend(path)
-    backend._environment.sync = Mock(side_effect=lmdb.DiskError("flush"))  # type: ignore[method-assign]
-    backend.before_commit = Backend.flush_batch
+def test_stamp_changes_with_its_batch_and_stays(path: Path) -> None:
+    def stored() -> bytes | None:
+        with BoltFile.open(path, lock=False) as file:
+            return file.stamp
+
+    with open_backend(path, batch_interval_s=3600) as backend:
+        for stamp in (b"", bytes(STAMP_BYTES_MAX), b"mark"):
+            before = backend.stamp
+            backend.put(KEY, b"a", b"1")
+            backend.commit()
+            backend.set_stamp(stamp)
+            assert (backend.stamp, stored()) == (stamp, before)
+            backend.commit()
+            assert stored() == stamp
+    with open_backend(path) as backend:
+        assert backend.stamp == b"mark"
+
+
+def test_batch_whose_fsync_failed_is_never_settled(path: Path, monkeypatch) -> None:
+    backend = Backend.open(path)
+    monkeypatch.setattr(os, "fdatasync", Mock(side_effect=OSError(errno.EIO, "flush")))
     backend.put(KEY, b"a", b"1")
     with pytest.raises(CommitFailedError, match="restart the member"):
         settle(backend)
@@ -376,7 +392,7 @@ def test_closed_backend_raises(path: Path) -> None:
 
 
 def test_map_grows_automatically(path: Path) -> None:
-    with open_backend(path, map_bytes=1 << 18) as backend:
+    with open_backend(path) as backend:
         rows = [(revision_key(n, 0), random.randbytes(5000)) for n in range(1000)]
         for key, value in rows:
             backend.put(KEY, key, value)
@@ -384,13 +400,13 @@ def test_map_grows_automatically(path: Path) -> None:
         backend.commit()
         assert backend.range(KEY, b"", None) == rows
         assert backend.size() > 16 << 18
-    with open_backend(path, map_bytes=1 << 18) as backend:
+    with open_backend(path) as backend:
         assert backend.range(KEY, b"", None) == rows
 
 
 def test_reads_go_on_while_the_map_grows(path: Path) -> None:
     """The scan holds a place in the file when the map moves."""
-    with open_backend(path, map_bytes=1 << 18) as backend:
+    with open_backend(path) as backend:
         for n in range(200):
             backend.put(KEY, revision_key(n, 0), b"v" * 100)
         backend.commit()
@@ -422,7 +438,7 @@ def test_sizes_are_page_multiples(path: Path) -> None:
         backend.commit()
         full, in_use = backend.size(), backend.size_in_use()
         assert 500 * 3000 < in_use <= full
-        assert path.stat().st_size == full
+        assert path.stat().st_size >= full
         for n in range(500):
             backend.delete(KEY, revision_key(n, 0))
         backend.commit()

@@ -9,8 +9,6 @@ from pathlib import Path
 from random import Random
 
 import pytest
-from hypothesis import given, settings
-from hypothesis import strategies as st
 
 from kvorum.storage import Backend
 from kvorum.storage.buckets import CONSISTENT_INDEX, KEY, META, decode_u64, encode_u64
@@ -60,51 +58,6 @@ def rows_at(reached: int) -> list[tuple[bytes, bytes]]:
     return [(revision_key(n, 0), value_of(n)) for n in range(1, reached + 1) if n not in gone]
 
 
-@pytest.mark.slow
-@settings(max_examples=60)
-@given(seed=st.integers(0, 2**32))
-def test_power_loss_leaves_the_last_commit_or_the_one_before(
-    tmp_path_factory: pytest.TempPathFactory, seed: int
-) -> None:
-    """The pages of a transaction in progress reach the disk in any number and order.
-
-    Durable at that moment: all pages of the commit before, but its meta page only perhaps; that
-    is what LMDB is asked for with metasync off.
-    """
-    directory = tmp_path_factory.mktemp("power")
-    rng = Random(seed)
-    path = directory / "db"
-    states, images = [], []
-    rows: dict[bytes, bytes] = {}
-    with Backend.open(path, fsync=False, batch_interval_s=3600) as backend:
-        backend.put(META, CONSISTENT_INDEX, encode_u64(0))
-        for turn in range(rng.randrange(3, 7)):
-            for _ in range(rng.randrange(1, 120)):
-                key = revision_key(rng.randrange(300), 0)
-                if rng.random() < 0.3:
-                    backend.delete(KEY, key)
-                    rows.pop(key, None)
-                else:
-                    rows[key] = rng.randbytes(rng.choice((10, 500, 6000)))
-                    backend.put(KEY, key, rows[key])
-            backend.put(META, CONSISTENT_INDEX, encode_u64(turn))
-            backend.commit()
-            states.append(sorted(rows.items()))
-            images.append(path.read_bytes())
-    crashed = directory / "crashed"
-    crashed.write_bytes(torn_image(images[-3], images[-2], images[-1], rng))
-    with Backend.open(crashed, fsync=False) as backend:
-        stored = backend.get(META, CONSISTENT_INDEX)
-        turn = decode_u64(stored)
-        assert turn in {len(states) - 2, len(states) - 3}
-        assert backend.range(KEY, b"", None) == states[turn]
-        for n in range(300):
-            backend.put(KEY, revision_key(1000 + n, 0), b"after")
-        backend.commit()
-        assert backend.range(KEY, revision_key(1000, 0), None, limit=1)[0][1] == b"after"
-        assert backend.range(KEY, b"", revision_key(1000, 0)) == states[turn]
-
-
 def test_open_makes_newest_commit_durable(tmp_path: Path) -> None:
     """Its meta page is not where the flush failed that should have written it.
 
@@ -131,17 +84,3 @@ def index_in(path: Path, content: bytes) -> int:
     path.write_bytes(content)
     with Backend.open(path, fsync=False) as backend:
         return decode_u64(backend.get(META, CONSISTENT_INDEX) or b"")
-
-
-def torn_image(before: bytes, last: bytes, under_way: bytes, rng: Random) -> bytes:
-    """What the disk may hold while the commit after `last` writes its pages."""
-    size = max(map(len, (before, last, under_way)))
-    pages = []
-    for place in range(0, size, PAGE_BYTES):
-        old, new = last[place : place + PAGE_BYTES], under_way[place : place + PAGE_BYTES]
-        if place < META_PAGES * PAGE_BYTES:
-            # The meta page of the commit in progress is written only after its flush.
-            new = before[place : place + PAGE_BYTES]
-        choice = old if rng.random() < 0.5 else new
-        pages.append(choice.ljust(PAGE_BYTES, b"\0"))
-    return b"".join(pages)

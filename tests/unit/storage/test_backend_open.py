@@ -11,13 +11,27 @@ import pytest
 
 from kvorum.errors import ConfigError, CorruptionError
 from kvorum.storage import Backend
+from kvorum.storage.bbolt.engine import Engine
 from kvorum.storage.buckets import BUCKETS, KEY
 from kvorum.storage.files import open_database
+from tests.support.programs import run_python
 from tests.support.rows import revision_key
 from tests.unit.storage.test_backend import open_backend
-from tests.unit.storage.test_lmdb_open import run
 
 DEADLINE_S = 60.0
+PRELUDE = """
+import pathlib, sys
+from kvorum.storage import Backend
+from kvorum.storage.buckets import KEY
+path = pathlib.Path(sys.argv[1])
+"""
+
+
+def run(path: Path, program: str) -> str:
+    """Run `program` in a process of its own, and return its error."""
+    done = run_python("-c", PRELUDE + program, str(path))
+    assert done.returncode == 1, done.stderr
+    return done.stderr.splitlines()[-1]
 
 
 def test_second_open_is_rejected_with_advice(path: Path) -> None:
@@ -54,7 +68,7 @@ def test_waiting_open_is_rejected_after_file_is_replaced(
 
         def replace(_wait_s: float) -> None:
             if other.exists():
-                first.replace(other)
+                first.replace(Engine.open(other))
 
         monkeypatch.setattr(time, "sleep", replace)
         with pytest.raises(ConfigError, match="is in use by another process"):
@@ -88,23 +102,15 @@ def test_partial_new_database_is_replaced(path: Path, left: bytes) -> None:
         backend.put(KEY, b"a", b"1")
     with open_backend(path) as backend:
         assert backend.get(KEY, b"a") == b"1"
-    assert sorted(one.name for one in path.parent.iterdir()) == ["db", "db-lock"]
-
-
-def test_bbolt_database_is_rejected_and_untouched(path: Path) -> None:
-    content = bytes(16) + bytes.fromhex("edda0ced02000000") + bytes(4096)
-    path.write_bytes(content)
-    with pytest.raises(ConfigError, match="bbolt database, written by stock etcd"):
-        open_backend(path)
-    assert path.read_bytes() == content
+    assert sorted(one.name for one in path.parent.iterdir()) == ["db"]
 
 
 @pytest.mark.parametrize("content", [b"x", b"x" * 5000, bytes(8192)])
 def test_foreign_file_is_rejected(path: Path, content: bytes) -> None:
     path.write_bytes(content)
-    with pytest.raises(CorruptionError, match="the database cannot be read") as caught:
+    with pytest.raises(CorruptionError, match="it is not a bbolt file") as caught:
         open_backend(path)
-    assert caught.value.path == path
+    assert (caught.value.path, path.read_bytes()) == (path, content)
 
 
 def test_truncated_database_is_rejected_without_sigbus(path: Path) -> None:
@@ -112,7 +118,8 @@ def test_truncated_database_is_rejected_without_sigbus(path: Path) -> None:
     with open_backend(path) as backend:
         for n in range(2000):
             backend.put(KEY, revision_key(n, 0), bytes(500))
-    whole = path.read_bytes()
+        backend.commit()
+        whole = path.read_bytes()[: backend.size()]
     for length in (9000, len(whole) // 3, len(whole) // 2, len(whole) - 4096 * 20):
         path.write_bytes(whole[:length])
         assert "CorruptionError: " in run(path, "with Backend.open(path) as b: list(b.scan(KEY))")

@@ -10,15 +10,16 @@ from pathlib import Path
 import pytest
 
 from kvorum.storage import Backend
+from kvorum.storage.bbolt import BoltFile
+from kvorum.storage.bbolt.engine import Engine
 from kvorum.storage.buckets import AUTH_USERS, BUCKETS, KEY, LEASE, META
 from kvorum.storage.bulk import copy_database
-from kvorum.storage.lmdb_file import LmdbFile
 from kvorum.storage.online_defrag import Rewrite, RewriteCancelledError
 from tests.support.rows import revision_key
 from tests.support.seeds import SEED
 from tests.support.waiting import wait_until
 
-LONG = b"u" * 600  # longer than a key of LMDB
+LONG = b"u" * 600
 
 
 @pytest.fixture
@@ -40,9 +41,9 @@ def rows_of(backend: Backend) -> dict[str, list[tuple[bytes, bytes]]]:
 def copied(backend: Backend, path: Path) -> Rewrite:
     """A rewrite whose copy has been made, as the other process would."""
     rewrite = backend.begin_rewrite(path)
-    with LmdbFile.open(backend.path) as source:
+    with BoltFile.open(backend.path, lock=False) as source:
         copy_database(source, path)
-    rewrite.open_copy()
+    rewrite.copy = Engine.open(rewrite.path, fsync=False)
     return rewrite
 
 
@@ -75,7 +76,6 @@ def commit_until(backend: Backend, condition: Callable[[], bool]) -> None:
 
 
 def install(backend: Backend, rewrite: Rewrite) -> None:
-    rewrite.flush()
     rewrite.is_final = True
     rewrite.install(backend.path)
     backend.take_over(rewrite)
@@ -101,9 +101,9 @@ def test_defrag_copy_includes_concurrent_changes(backend: Backend, tmp_path: Pat
     assert rows_of(backend) == wanted
     backend.commit()
     assert rows_of(backend) == wanted
-    with LmdbFile.open(backend.path, live=False) as file:
+    with BoltFile.open(backend.path, lock=False) as file:
         assert file.get(b"key", revision_key(3001, 0)) == b"in the last round"
-    assert sorted(path.name for path in tmp_path.iterdir()) == ["db", "db-lock"]
+    assert sorted(path.name for path in tmp_path.iterdir()) == ["db"]
 
 
 def test_long_keys_that_come_and_go_meanwhile_are_listed(backend: Backend, tmp_path: Path) -> None:
@@ -115,6 +115,16 @@ def test_long_keys_that_come_and_go_meanwhile_are_listed(backend: Backend, tmp_p
     bring_over(backend, rewrite)
     install(backend, rewrite)
     assert backend.range(AUTH_USERS, b"", None) == [(LONG + b"2", b"added")]
+
+
+def test_copy_gets_the_newest_stamp(backend: Backend, tmp_path: Path) -> None:
+    rewrite = copied(backend, tmp_path / "db.tmp.1")
+    backend.set_stamp(b"mark")
+    backend.commit()
+    hold(backend, rewrite)
+    bring_over(backend, rewrite)
+    install(backend, rewrite)
+    assert backend.stamp == b"mark"
 
 
 def test_new_file_has_no_free_pages(backend: Backend, tmp_path: Path) -> None:
@@ -144,7 +154,8 @@ def test_defragmented_file_survives_reopen(backend: Backend, tmp_path: Path) -> 
 
 
 def test_reader_of_the_old_file_keeps_it(backend: Backend, tmp_path: Path) -> None:
-    with LmdbFile.open(backend.path) as old:
+    view = backend.open_view()
+    with BoltFile(view.path, view.fd, [view.meta]) as old:
         rewrite = copied(backend, tmp_path / "db.tmp.1")
         backend.delete(KEY, revision_key(2, 0))
         backend.commit()
@@ -178,7 +189,7 @@ def test_received_database_overrides_copy(backend: Backend, tmp_path: Path) -> N
     with Backend.open(tmp_path / "received", fsync=False) as received:
         received.put(META, b"k", b"received")
     rewrite = copied(backend, tmp_path / "db.tmp.1")
-    backend.replace(tmp_path / "received")
+    backend.replace(Engine.open(tmp_path / "received"))
     assert rewrite.cancelled
     rewrite.is_final = True
     with pytest.raises(RewriteCancelledError):
@@ -194,10 +205,9 @@ def test_received_database_overrides_installed_copy(backend: Backend, tmp_path: 
     rewrite = copied(backend, tmp_path / "db.tmp.1")
     hold(backend, rewrite)
     bring_over(backend, rewrite)
-    rewrite.flush()
     rewrite.is_final = True
     rewrite.install(backend.path)
-    backend.replace(tmp_path / "received")
+    backend.replace(Engine.open(tmp_path / "received"))
     backend.take_over(rewrite)
     rewrite.close()
     assert backend.get(META, b"k") == b"received"
@@ -212,7 +222,7 @@ def test_forced_commit_aborts_defrag(backend: Backend, tmp_path: Path) -> None:
     backend.commit()
     assert rewrite.cancelled
     rewrite.close()
-    with LmdbFile.open(backend.path) as file:
+    with BoltFile.open(backend.path, lock=False) as file:
         assert file.get(b"meta", b"k") == b"now"
 
 
@@ -242,10 +252,10 @@ def test_random_concurrent_changes_are_copied(tmp_path: Path) -> None:
             rewrite = backend.begin_rewrite(tmp_path / f"db.tmp.{turn}")
             change()
             settle(backend)  # nobody keeps the pages that a bare file is read from
-            with LmdbFile.open(backend.path) as source:
+            with BoltFile.open(backend.path, lock=False) as source:
                 copy_database(source, rewrite.path)
             change()
-            rewrite.open_copy()
+            rewrite.copy = Engine.open(rewrite.path, fsync=False)
             for _ in range(3):
                 for chunk in backend.chunks(rewrite):
                     change()

@@ -11,7 +11,6 @@ import pytest
 from kvorum.storage import Backend
 from kvorum.storage.bbolt import BoltFile
 from kvorum.storage.buckets import BUCKETS, KEY
-from kvorum.storage.lmdb_file import LmdbFile
 from kvorum.storage.snapshot_stream import TRAILER_BYTES, SnapshotStream
 from tests.support.rows import revision_key
 from tests.support.storage.bbolt.forge import all_rows
@@ -26,7 +25,7 @@ def source(tmp_path: Path) -> Path:
 
 
 def test_stream_has_size_first_and_checksum_last(source: Path) -> None:
-    with LmdbFile.open(source) as file:
+    with BoltFile.open(source) as file:
         stream = SnapshotStream(file)
         size_bytes = stream.size_bytes
         *chunks, trailer = stream.chunks()
@@ -39,7 +38,7 @@ def test_stream_has_size_first_and_checksum_last(source: Path) -> None:
 
 def test_streamed_database_has_same_rows(source: Path, tmp_path: Path) -> None:
     copy = tmp_path / "snapshot"
-    with LmdbFile.open(source) as file:
+    with BoltFile.open(source) as file:
         copy.write_bytes(b"".join(SnapshotStream(file).chunks()))
         with BoltFile.open(copy) as bolt:
             assert bolt.check() == []
@@ -49,5 +48,5 @@ def test_streamed_database_has_same_rows(source: Path, tmp_path: Path) -> None:
 
 
 def test_tick_exception_aborts_stream(source: Path) -> None:
-    with LmdbFile.open(source) as file, pytest.raises(KeyError):
+    with BoltFile.open(source) as file, pytest.raises(KeyError):
         SnapshotStream(file, tick=Mock(side_effect=KeyError))

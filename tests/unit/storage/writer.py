@@ -23,7 +23,7 @@ def value_of(n: int) -> bytes:
 
 
 def main(path: Path) -> None:
-    with Backend.open(path, batch_interval_s=0.002, batch_limit=50, map_bytes=1 << 18) as backend:
+    with Backend.open(path, batch_interval_s=0.002, batch_limit=50) as backend:
         stored = backend.get(META, CONSISTENT_INDEX)
         done = decode_u64(stored) if stored else 0
 

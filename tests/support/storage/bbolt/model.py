@@ -104,7 +104,8 @@ def contents_of(engine: Engine, rows_max: int = 1000) -> Contents:
 
 def contents_in(path: Path, meta: Meta | None = None) -> Contents:
     """Read a file without the engine, as of its newest commit or of `meta`. It must be sound."""
-    file = BoltFile(path, os.open(path, os.O_RDONLY), [meta]) if meta else BoltFile.open(path)
+    file = BoltFile(path, os.open(path, os.O_RDONLY), [meta]) if meta else None
+    file = file or BoltFile.open(path, lock=False)
     with closing(file):
         assert file.check() == []
         found = {name: dict(chain(*file.rows(name))) for name in file.bucket_names()}
@@ -113,7 +114,7 @@ def contents_in(path: Path, meta: Meta | None = None) -> Contents:
 
 def check_shape(path: Path) -> tuple[int, int]:
     """Assert what Go's bbolt needs beyond its check. Return the pages in use, and the height."""
-    with BoltFile.open(path) as file, path.open("rb") as raw:
+    with BoltFile.open(path, lock=False) as file, path.open("rb") as raw:
         pages, runs = Pages(path, raw.fileno(), file.meta), [2]
 
         def visit(page_id: int, element_flag: int = 0) -> tuple[list, int]:

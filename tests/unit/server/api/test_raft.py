@@ -42,7 +42,7 @@ async def test_second_snapshot_before_the_first_is_installed_ends_at_the_second(
             await put(server, key)
             path = folder / "member" / "snap" / f"tmp-{len(transfers)}"
             snapshot = snapshot_of(server)
-            await download(await server.snapshot_sources.open(form=Format.LMDB), path)
+            await download(await server.snapshot_sources.open(form=Format.BBOLT), path)
             term = snapshot.metadata.term
             message = Message(
                 MessageType.SNAP, server.member_id, LEADER.id, term, snapshot=snapshot

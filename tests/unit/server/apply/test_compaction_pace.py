@@ -10,9 +10,7 @@ import pytest
 
 from kvorum.server.apply import compaction_pace
 from kvorum.server.apply.compaction_pace import CompactionPace
-from kvorum.storage import packing
-from kvorum.storage.backend import BATCH_LIMIT
-from kvorum.storage.buckets import KEY, META
+from kvorum.storage.buckets import META
 from tests.unit.mvcc.watch.hubs import Member, member
 
 TURN_S = 0.125
@@ -73,40 +71,6 @@ def test_deletes_of_a_commit_grow_with_its_puts_but_not_their_size(m: Member, si
     assert store.counters.rows_compacted == 10 + 2 * 10
 
 
-@pytest.mark.pure
-@pytest.mark.parametrize("puts", [0, 500])
-def test_packing_is_skipped_only_to_catch_up_with_writes(m: Member, puts: int, monkeypatch) -> None:
-    store, pace, disk = m.store, CompactionPace(m.store, 100, 0.01), Event()
-    backend, packed = store.backend, []
-
-    def delete_and_pack(txn, table, keys, inline_bytes):
-        packed.extend(found := packing.delete_and_pack(txn, table, keys, inline_bytes))
-        return found
-
-    monkeypatch.setattr("kvorum.storage.tables.delete_and_pack", delete_and_pack)
-    overwrite(m, 2_100)
-    backend.commit()
-    old = [row for row, _ in backend.range(KEY, b"", None, limit=2_000)]
-    backend.before_commit = lambda backend: backend.commit_after(disk.wait)
-    store.compact(store.revision)
-    try:
-        while not pace.awaits_commit:
-            pace.take_turn()
-        for number in range(BATCH_LIMIT):
-            backend.put(META, b"%d" % number, b"")
-        overwrite(m, puts)
-        for _ in range(10):
-            pace.take_turn()
-    finally:
-        disk.set()
-    while store.compactions:
-        backend.commit()
-        pace.take_turn()
-    backend.commit()
-    assert not any(backend.get_many(KEY, old))
-    assert len(old) - len(packed) == 100 * (puts // compaction_pace.PUTS_PER_STEP)
-
-
 def test_flags_limit_the_rate_whatever_is_written(m: Member) -> None:
     store, pace = m.store, CompactionPace(m.store, 10, 2 * TURN_S)
     overwrite(m, 500)
@@ -124,3 +88,15 @@ def test_large_limit_shortens_the_pauses_and_keeps_commits_small(m: Member) -> N
     while not store.counters.rows_compacted:
         pause_s = pace.take_turn()
     assert (store.counters.rows_compacted, pause_s + TURN_S) == (500, 1)
+
+
+def test_waiting_defragmentation_ends_the_pauses_and_keeps_the_steps(m: Member) -> None:
+    store, pace = m.store, CompactionPace(m.store, 10, 100)
+    overwrite(m, 500)
+    store.compact(store.revision)
+    pace.waiting_count = 1
+    while store.compactions:
+        before = store.counters.rows_compacted
+        assert pace.take_turn() <= compaction_pace.COMPACTION_POLL_S
+        assert store.counters.rows_compacted - before <= 10
+        store.backend.commit()

@@ -1,4 +1,4 @@
-"""The member's side of defragmentation: workers, the gate, one run at a time."""
+"""The member's side of defragmentation: workers, and one run at a time."""
 
 from __future__ import annotations
 
@@ -8,6 +8,7 @@ import logging
 import threading
 from collections.abc import AsyncIterator, Iterator
 from contextlib import ExitStack, suppress
+from functools import partial
 from pathlib import Path
 
 import pytest
@@ -17,10 +18,11 @@ from kvorum.errors import StatusError, StoppedError
 from kvorum.logs.outputs import stdlib_logger
 from kvorum.server.maintenance.defrag import Defragmenter
 from kvorum.server.metrics.counters import MemberCounters
-from kvorum.server.workers.pool import DatabaseWorkers, OpeningGate
+from kvorum.server.workers.pool import DatabaseWorkers
 from kvorum.storage import Backend
+from kvorum.storage.bbolt import BoltFile
+from kvorum.storage.bbolt.engine import Engine
 from kvorum.storage.buckets import CONSISTENT_INDEX, KEY, META, encode_u64
-from kvorum.storage.lmdb_file import LmdbFile
 from kvorum.storage.online_defrag import Rewrite
 from tests.support.exhaustion import no_thread_left
 from tests.support.rows import hash_all, revision_key
@@ -54,7 +56,9 @@ async def workers(backend: Backend) -> AsyncIterator[DatabaseWorkers]:
 
 @pytest.fixture
 async def defragmenter(backend: Backend, workers: DatabaseWorkers) -> AsyncIterator[Defragmenter]:
-    made = Defragmenter(backend, workers, MemberCounters(), stdlib_logger())
+    made = Defragmenter(
+        backend, workers, partial(asyncio.sleep, 0), MemberCounters(), stdlib_logger()
+    )
     yield made
     await workers.stop()
     await made.stop()
@@ -77,7 +81,7 @@ async def test_defrag_rewrites_database(backend: Backend, defragmenter: Defragme
     assert backend.size() < before
     assert backend.range(KEY, b"", None) == rows
     assert told == [True, False]
-    assert sorted(path.name for path in backend.path.parent.iterdir()) == ["db", "db-lock"]
+    assert sorted(path.name for path in backend.path.parent.iterdir()) == ["db"]
 
 
 async def test_defrag_keeps_concurrent_writes(backend: Backend, defragmenter: Defragmenter) -> None:
@@ -157,10 +161,10 @@ async def test_snapshot_received_during_defrag_wins(
 
     async def run_and_receive(*arguments: str) -> None:
         if not is_copied:
-            backend.replace(received)
+            backend.replace(Engine.open(received))
         await run(*arguments)
         if is_copied:
-            backend.replace(received)
+            backend.replace(Engine.open(received))
 
     monkeypatch.setattr(workers, "run", run_and_receive)
     async with asyncio.timeout(DEADLINE_S):
@@ -177,43 +181,18 @@ async def test_hash_covers_all_rows(backend: Backend, workers: DatabaseWorkers) 
     backend.put(META, b"pending", b"not committed yet")
     ignored = frozenset((CONSISTENT_INDEX,))
     wanted = hash_all(backend, ignored)
+    await workers.wait_committed()
     assert int(await workers.run(HASH_WORKER, *map(bytes.decode, ignored))) == wanted
     assert wanted != hash_all(backend, frozenset())
 
 
 async def test_failed_worker_reports_reason(backend: Backend, workers: DatabaseWorkers) -> None:
-    copy = backend.path.with_name("db.tmp.1")
-    copy.touch()
-    with pytest.raises(StatusError, match="already exists"):
-        await workers.run("kvorum.server.workers.defrag", str(copy))
-
-
-async def test_open_waits_while_file_is_replaced() -> None:
-    gate, order = OpeningGate(), []
-    opened, may_close = asyncio.Event(), asyncio.Event()
-
-    async def opening(name: str) -> None:
-        async with gate.opening():
-            order.append(name)
-            opened.set()
-            await may_close.wait()
-
-    async def replacing() -> None:
-        async with gate.replacing():
-            order.append("replaced")
-
-    async with asyncio.timeout(DEADLINE_S):
-        first = asyncio.ensure_future(opening("first"))
-        await opened.wait()
-        replaced = asyncio.ensure_future(replacing())
-        await asyncio.sleep(0)
-        late = asyncio.ensure_future(opening("late"))
-        for _ in range(5):
-            await asyncio.sleep(0)
-        assert order == ["first"]
-        may_close.set()
-        await asyncio.gather(first, replaced, late)
-    assert order == ["first", "replaced", "late"]
+    with (
+        open("/dev/full", "wb") as full,  # noqa: ASYNC230
+        pytest.raises(StatusError, match=r"a worker failed: .*No space left"),
+    ):
+        await workers.run("kvorum.server.workers.defrag", full.fileno())
+    assert backend.open_readers() == 1
 
 
 def test_startup_defrag_follows_threshold(backend: Backend) -> None:
@@ -227,16 +206,16 @@ def test_startup_defrag_follows_threshold(backend: Backend) -> None:
 
 
 @pytest.mark.pure
-@pytest.mark.parametrize("step", ["open_copy", "flush", "install"])
+@pytest.mark.parametrize("step", [(Engine, "prepare"), (Rewrite, "install")])
 async def test_defragment_on_a_full_disk_fails_and_leaves_a_working_database(
-    backend: Backend, defragmenter: Defragmenter, monkeypatch: pytest.MonkeyPatch, step: str
+    backend: Backend, defragmenter: Defragmenter, monkeypatch: pytest.MonkeyPatch, step: tuple
 ) -> None:
     def fail(*_: object) -> None:
         raise OSError(errno.ENOSPC, "No space left on device")
 
     rows = backend.range(KEY, b"", None)
     with monkeypatch.context() as patch:
-        patch.setattr(Rewrite, step, fail)
+        patch.setattr(*step, fail)
         with pytest.raises(StatusError, match="No space left"):
             await defragmenter.defragment()
     assert not list(backend.path.parent.glob("db.tmp*"))
@@ -271,7 +250,7 @@ async def test_thread_limit_just_before_install_loses_no_later_write(
     await loop.shutdown_default_executor()
     backend.put(META, b"later", b"write")
     backend.commit()
-    with LmdbFile.open(backend.path) as file:
+    with BoltFile.open(backend.path, lock=False) as file:
         assert file.get(META.name, b"later") == b"write"
     assert outcome == [None]
 

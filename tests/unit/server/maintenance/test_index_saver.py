@@ -14,7 +14,7 @@ from kvorum.mvcc.saved_index import NAME
 from kvorum.proto.rpc_pb2 import CompactionRequest, TxnRequest
 from kvorum.server.maintenance import index_saver
 from kvorum.server.server import EtcdServer
-from kvorum.storage.buckets import KEY, MARKS
+from kvorum.storage.buckets import KEY
 from tests.support.mvcc.stores import put_op
 from tests.support.server.members import Clock, ask, crashed_copy, put, put_many, rows, running
 from tests.support.waiting import async_wait_until
@@ -103,7 +103,6 @@ async def test_start_after_crash_uses_newest_saved_index(tmp_path: Path) -> None
         await put_many(server, 600, b"k")
         await async_wait_until(lambda: store.saved_revision > first)
         await put_many(server, 50, b"later")
-        await async_wait_until(lambda: len(server.state.backend.range(MARKS, b"", None)) == 1)
         server.state.backend.commit()
         before, saved = rows(server), store.saved_revision
         copy = crashed_copy(folder, tmp_path / "copy")
@@ -138,14 +137,14 @@ async def test_no_save_hurries_a_compaction(tmp_path: Path) -> None:
 
 
 async def test_stop_while_the_file_is_created_closes_and_removes_it(tmp_path, monkeypatch) -> None:
-    create, files, loop = index_saver._create, {}, asyncio.get_running_loop()
+    files, loop = {}, asyncio.get_running_loop()
 
-    def create_after_stop(path: Path):
+    def create_after_stop(path: Path, mode: str, **options):
         loop.call_soon_threadsafe(saving.cancel)
         asyncio.run_coroutine_threadsafe(asyncio.sleep(0.01), loop).result()
-        return files.setdefault(path, create(path))
+        return files.setdefault(path, open(path, mode, **options))  # noqa: SIM115
 
-    monkeypatch.setattr(index_saver, "_create", create_after_stop)
+    monkeypatch.setattr(index_saver, "open", create_after_stop, raising=False)
     async with running(tmp_path) as server:
         store, path = server.state.store, saved_file(tmp_path)
         saver = index_saver.IndexSaver(store, path, fsync=False, failed=print, log=NO_LOG)

@@ -6,17 +6,17 @@ import asyncio
 import contextlib
 import os
 import signal
+import stat
 from collections.abc import AsyncIterator, Iterator
 from hashlib import sha256
 from itertools import chain
 from pathlib import Path
 from random import Random
 
-import lmdb
 import pytest
 
 from kvorum.errors import Code, StatusError, StoppedError
-from kvorum.logs.logger import NO_LOG, Logger
+from kvorum.logs.logger import NO_LOG
 from kvorum.proto.raftpb import Message, MessageType, Snapshot
 from kvorum.server.snapshots import sender as snapshot_sending
 from kvorum.server.snapshots.sender import (
@@ -79,16 +79,6 @@ async def read_at_pace(source: SnapshotSource, piece_s: float) -> int:
     return size_bytes
 
 
-def readers_count(path: Path) -> int:
-    """Entries in the table of readers, by an own look at it: 64 bytes each, process id at 8."""
-    assert lmdb.version()[:2] == (0, 9), "the layout is that of LMDB 0.9"
-    data = Path(f"{path}-lock").read_bytes()
-    return sum(
-        int.from_bytes(data[at + 8 : at + 12], "little") not in {0, os.getpid()}
-        for at in range(192, len(data) - 63, 64)
-    )
-
-
 async def test_snapshot_contains_earlier_writes(
     backend: Backend, sources: SnapshotSources, tmp_path: Path
 ) -> None:
@@ -130,11 +120,11 @@ async def test_closed_snapshot_leaks_nothing(backend: Backend, sources: Snapshot
     source = await sources.open()
     await source.read()
     assert len(children()) == 1
-    assert readers_count(backend.path) == 1
+    assert backend.open_readers() == 2
     await source.close()
     await source.close()
     assert children() == []
-    assert readers_count(backend.path) == 0
+    assert backend.open_readers() == 1
 
 
 async def test_pages_are_reused_after_worker_is_killed(
@@ -146,10 +136,10 @@ async def test_pages_are_reused_after_worker_is_killed(
     sizes = []
     for number in range(12):
         for n in range(2, ROWS_COUNT + 2):
-            backend.put(KEY, revision_key(n, 0), b"%d" % number * 1000)
+            backend.put(KEY, revision_key(n, 0), bytes([number]) * 1000)
         backend.commit()
         sizes.append(backend.size())
-    assert sizes[-1] == sizes[5]
+    assert (backend.open_readers(), sizes[-1]) == (1, sizes[5])
 
 
 async def test_worker_death_is_error_instead_of_eof(sources: SnapshotSources) -> None:
@@ -164,17 +154,36 @@ async def test_worker_death_is_error_instead_of_eof(sources: SnapshotSources) ->
     await source.close()
 
 
-async def test_unreadable_database_is_reported(tmp_path: Path, backend: Backend) -> None:
-    sources = SnapshotSources(backend, Logger(lambda _: None))
+async def test_damaged_database_is_reported(backend: Backend, sources: SnapshotSources) -> None:
     backend.commit()
-    moved = tmp_path / "moved"
-    backend.path.rename(moved)
-    try:
-        with pytest.raises(StatusError, match="could not be built"):
-            await sources.open()
-    finally:
-        moved.rename(backend.path)
-    assert children() == []
+    with backend.path.open("r+b") as file:
+        os.pwrite(file.fileno(), bytes(100_000), backend.size() // 2)
+    with pytest.raises(StatusError, match=f"could not be built: .*{backend.path}.* page"):
+        await sources.open()
+    assert (children(), backend.open_readers()) == ([], 1)
+
+
+async def test_snapshot_has_nothing_of_deleted_rows(
+    backend: Backend, sources: SnapshotSources
+) -> None:
+    secret = b"deleted secret " * 1000
+    backend.put(KEY, revision_key(99_999, 0), secret)
+    backend.commit()
+    backend.delete(KEY, revision_key(99_999, 0))
+    data = await read_all(await sources.open())
+    assert secret[:30] in backend.path.read_bytes()
+    assert secret[:30] not in data
+
+
+async def test_worker_can_neither_write_nor_keep_the_lock(
+    backend: Backend, sources: SnapshotSources
+) -> None:
+    await sources.open()
+    (worker,) = children()
+    (link,) = [one for one in Path(f"/proc/{worker}/fd").iterdir() if one.samefile(backend.path)]
+    assert not link.lstat().st_mode & stat.S_IWUSR
+    backend.close()
+    Backend.open(backend.path, lock_wait_s=0).close()
 
 
 async def test_stalled_reader_pauses_worker(sources: SnapshotSources) -> None:

@@ -61,7 +61,7 @@ async def test_snapshot_behind_the_requested_index_stops_the_member(server: Etcd
     metadata = SnapshotMetadata(index=server.state.applied.index + 1)
     message = Message(MessageType.SNAP, 7, snapshot=Snapshot(b"", metadata))
     with pytest.raises(AssertionError, match="Raft needs a snapshot at index"):
-        await server.raft_api.snapshot_bytes(message, lmdb=True).__aenter__()
+        await server.raft_api.snapshot_bytes(message).__aenter__()
     assert isinstance(server.failed.exception(), AssertionError)
 
 

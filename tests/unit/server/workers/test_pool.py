@@ -29,7 +29,7 @@ def test_cancelled_worker_closes_no_foreign_descriptor(
     """A client that left in the wrong moment once took the database's file from its member."""
 
     async def give_up(workers: DatabaseWorkers, turns: int) -> None:
-        running = asyncio.ensure_future(workers.run_beside("this"))
+        running = asyncio.ensure_future(workers.run("this"))
         for _ in range(turns):
             await asyncio.sleep(0)
         running.cancel()
@@ -54,7 +54,7 @@ def test_cancelled_worker_closes_no_foreign_descriptor(
 
 async def test_cancellation_while_a_worker_ends_still_cleans_up(backend: Backend) -> None:
     workers = DatabaseWorkers(backend)
-    running = asyncio.ensure_future(workers.run_beside("code"))  # it waits for input
+    running = asyncio.ensure_future(workers.run("kvorum.server.workers.hash"))
     await async_wait_until(lambda: workers._running)
     [process] = workers._running
     while not running.done():
@@ -62,3 +62,4 @@ async def test_cancellation_while_a_worker_ends_still_cleans_up(backend: Backend
         await asyncio.sleep(0)
     assert (process.stdin.closed, process.stderr.closed) == (True, True)
     await async_wait_until(lambda: process.returncode is not None)
+    assert backend.open_readers() == 1

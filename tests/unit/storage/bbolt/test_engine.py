@@ -14,7 +14,6 @@ from kvorum.storage.batch import Batch
 from kvorum.storage.bbolt.engine import Engine
 from kvorum.storage.bbolt.format import KEY_BYTES_MAX
 from kvorum.storage.buckets import AUTH_USERS, BUCKETS, KEY
-from kvorum.storage.dirlock import FileLock
 from tests.support.cases import for_each
 from tests.support.seeds import seeds
 from tests.support.storage.bbolt import forge
@@ -63,12 +62,12 @@ def test_engine_equals_a_dict_through_commits_pins_and_reopenings(tmp_path):
             assert engine.size_in_use_bytes() == used_pages * page_size <= engine.size_bytes
             heights.add(height)
             if random.random() < 0.2:
-                pins.append((engine.pin(), model.contents))
+                pins.append((engine.open_view(), model.contents))
             is_reopened = random.random() < 0.1
             while pins and (is_reopened or random.random() < 0.2):
-                meta, contents = pins.pop(random.randrange(len(pins)))
-                assert contents_in(path, meta) == contents
-                engine.unpin(meta)
+                view, contents = pins.pop(random.randrange(len(pins)))
+                assert contents_in(path, view.meta) == contents
+                view.release()
             assert engine.open_readers() == 1 + len(pins)
             if is_reopened:
                 engine.close()
@@ -82,12 +81,12 @@ def test_pinned_view_holds_only_its_own_pages(tmp_path):
     with closing(Engine.open(create(tmp_path / "db", 4096), fsync=False)) as engine:
         rows = dict(forge.rows_of(500, 400))
         commit(engine, rows)
-        meta, size = engine.pin(), engine.size_bytes
+        view, size = engine.open_view(), engine.size_bytes
         for number in range(10):
             commit(engine, dict.fromkeys(rows, bytes([number]) * 400))
         assert engine.size_bytes <= 3 * size  # the pinned commit, the last one and the one before
-        assert contents_in(engine.path, meta) == {b"key": rows}
-        engine.unpin(meta)
+        assert contents_in(engine.path, view.meta) == {b"key": rows}
+        view.release()
         size = engine.size_bytes
         commit(engine, dict(forge.rows_of(900, 400, prefix=b"z")))
         assert engine.size_bytes == size
@@ -185,17 +184,11 @@ def test_short_writes_are_continued(tmp_path, monkeypatch):
     assert contents_in(engine.path) == {b"key": rows}
 
 
-class BackendEngine(Engine):
-    def note_committed(self, _batch):
-        """`Backend` tells LMDB of its long keys here."""
-
-
-@pytest.mark.pure
 def test_backend_reads_the_engine_while_its_thread_commits(tmp_path):
     for seed in seeds(1):
         path, model = create(tmp_path / "db", 1024), Model(seed, 1024)
         limits = {"batch_interval_s": 0, "batch_limit": 100, "batch_bytes": 1 << 20}
-        with Backend(path, BackendEngine, FileLock(path, wait_s=0), **limits) as backend:
+        with Backend.open(path, **limits) as backend:
             for _ in range(25):
                 for bucket, rows in zip(BUCKETS, model.draw().rows, strict=False):
                     for key, value in rows.items():

@@ -137,13 +137,13 @@ def run_life(seed, directory, monkeypatch, skipped_fsync=None):
 
 
 def kill_at_second_fsync(disk, engine):
-    sync, calls = engine.sync, count(1)
+    sync, calls = engine._sync, count(1)
 
     def sync_or_die():
         disk.calls_left = 1 if next(calls) == 2 else -1
         sync()
 
-    engine.sync = sync_or_die
+    engine._sync = sync_or_die
 
 
 @pytest.mark.slow
