@@ -28,7 +28,7 @@ import grpc
 import pytest
 
 from kvorum.proto import rpc_pb2 as rpc
-from kvorum.storage.lmdb_file import LmdbFile
+from kvorum.storage.bbolt import BoltFile
 from tests.support.calls import DEADLINE_S, Calls, status_of
 from tests.support.servers import Server, start_server, under_test_is_stock
 from tests.support.waiting import wait_until
@@ -200,7 +200,7 @@ def kill_under_load(server: Server, writers: list[Writer], others: list[Work]) -
 def start_again(server: Server, *, kill_while_starting: bool) -> None:
     folder = server.data_dir / "member" / "snap"
     if not under_test_is_stock():
-        with LmdbFile.open(folder / "db") as file:
+        with BoltFile.open(folder / "db") as file:
             assert file.check() == []
     if kill_while_starting:
         server.start()

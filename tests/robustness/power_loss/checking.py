@@ -89,8 +89,6 @@ def differences(folder: Folder, path: Path) -> Iterator[Path]:
         there, real = folder.names.get(name), path / name
         if isinstance(there, Folder) and real.is_dir():
             yield from differences(there, real)
-        elif name.endswith("-lock"):
-            continue  # LMDB's table of readers is written through a map, and made anew by a start
         elif (
             not isinstance(there, File) or not real.is_file() or real.read_bytes() != there.content
         ):

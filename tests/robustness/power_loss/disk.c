@@ -1,7 +1,7 @@
 /* Preloaded into members: records what they do to the files under DISK_ROOT, and disturbs it.
 
    DISK_LOG gets a record of every change and every flush; operations.py reads it. What is written
-   through a map is not seen (of a member: LMDB's table of readers, which every start makes anew).
+   through a map is not seen, but a member only reads its map.
 
    DISK_FAULTS is a folder. A file in it is a fault for as long as it is there, and holds a part of
    the paths that are concerned. watched_disk.py lists the faults. */

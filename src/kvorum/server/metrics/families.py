@@ -165,7 +165,7 @@ DISK: tuple[Family, ...] = (
     histogram(
         "etcd_debugging_disk_backend_commit_rebalance_duration_seconds",
         SECONDS,
-        "Always empty: LMDB commits have no rebalance phase.",
+        "Always empty: pages are rebalanced in the spill phase.",
     ),
     histogram(
         "etcd_debugging_disk_backend_commit_spill_duration_seconds",

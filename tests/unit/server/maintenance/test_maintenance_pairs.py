@@ -55,8 +55,6 @@ WAITING = {
 }
 """By the first operation, the second ones that wait for it. The others end while it is held."""
 SPACE_RATIO_MAX = 1.25
-THIN_PAGES = {("snapshot", "compaction"), ("hash", "compaction")}
-"""See "Beside a long reader" in docs/internals/database.md."""
 REPLACED = "etcdserver: the database was replaced by the leader's"
 
 
@@ -315,5 +313,4 @@ async def test_pair_ends_like_the_two_in_sequence(tmp_path, first, second, write
         async with scene_in(tmp_path / run.__name__) as scene:
             await run(scene, first, second, writes)
             in_use[run] = await scene.finish()
-    is_thin = in_use[overlapped] > SPACE_RATIO_MAX * in_use[in_sequence]
-    assert is_thin == ((first, second) in THIN_PAGES)
+    assert in_use[overlapped] <= SPACE_RATIO_MAX * in_use[in_sequence]

@@ -1,36 +1,36 @@
-"""A running member copes with killed readers of its database and with `ulimit -v`."""
+"""A running member copes with a killed worker and with `ulimit -v`."""
 
 from __future__ import annotations
 
-import sys
+import os
+import signal
 from pathlib import Path
-from subprocess import PIPE
+
+import pytest
 
 from kvorum.client import Client
+from kvorum.errors import KvorumError
 from tests.support.calls import Calls
-from tests.support.programs import start_program
-from tests.support.servers import start_server
-from tests.support.waiting import wait_until
+from tests.support.servers import start_server, workers_of
+from tests.support.waiting import async_wait_until
 
 DEADLINE_S = 30.0
 READERS = "etcd_mvcc_db_open_read_transactions"
-READER = """
-import pathlib, sys
-from kvorum.storage.lmdb_file import LmdbFile
-with LmdbFile.open(pathlib.Path(sys.argv[1]), live=True):
-    print("reading", flush=True)
-    sys.stdin.read()
-"""
 
 
-def test_stale_reader_of_a_killed_process_is_cleared() -> None:
+async def test_view_of_a_killed_worker_is_released() -> None:
     with start_server() as server, Calls(server.target) as calls:
-        calls.put(b"key")
-        command = [sys.executable, "-c", READER, server.data_dir / "member/snap/db"]
-        with start_program(*command, stdin=PIPE, stdout=PIPE) as reader:
-            assert reader.stdout.readline() == b"reading\n"
+        for _ in range(60):  # more than the buffers on the way take
+            calls.put(b"key", bytes(1_000_000))
+        async with Client([server.target]) as client:
+            parts = aiter(client.maintenance.snapshot())
+            await anext(parts)
             assert server.metric(READERS) == 2
-        wait_until(lambda: server.metric(READERS) <= 1, "the reader stays in the lock table")
+            (worker,) = workers_of(server.pid, "kvorum.server.workers.snapshot")
+            os.kill(worker, signal.SIGKILL)
+            with pytest.raises(KvorumError, match="exited with code -9"):
+                _ = [part async for part in parts]
+        await async_wait_until(lambda: server.metric(READERS) == 1)
 
 
 async def test_address_space_limit_allows_start_defrag_and_snapshot(tmp_path: Path) -> None:
