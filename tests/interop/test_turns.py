@@ -17,8 +17,10 @@ from tests.support.params import extended
 from tests.support.programs import run_program
 from tests.support.servers import start_server
 from tests.support.stock import require_bbolt, require_stock
+from tests.support.waiting import wait_until
 
 VERSIONS = ("3.4", "3.5", "3.6", "3.7")
+DOWNGRADED = "the cluster has been downgraded"
 
 
 def test_stock_starts_on_the_directory_of_a_killed_member_and_back() -> None:
@@ -59,6 +61,7 @@ def test_turns_after_a_downgrade_and_an_upgrade(older: str, newer: str, size: in
             cluster.wait_version_everywhere(older)
         take_turn(cluster, load, f"stock{older}")
         take_turn(cluster, load, f"kvorum{older}")
+        wait_until(lambda: any(DOWNGRADED in member.log_text() for member in cluster.members))
         take_turn(cluster, load, f"stock{older}")
         take_turn(cluster, load, f"kvorum{newer}")
         cluster.wait_version_everywhere(newer)

@@ -32,7 +32,7 @@ class Load(Worker):
         self._rounds: Counter[str] = Counter()
         self._failures: dict[str, str] = {}
         self._writers = (self._keys, self._leases, self._users, self._learners)
-        self._learner_url = f"http://127.0.0.1:{free_port()}"
+        self._learner_port = free_port()
         self._facts: dict[Fact, bool] = {}
         """Whether each holds. A fact is left out while a change of it is in doubt."""
 
@@ -105,12 +105,14 @@ class Load(Worker):
             undo = auth.user_delete(name) if number % 3 == 1 else auth.user_revoke_role(name, name)
             await self._undo(fact, undo)
 
-    async def _learners(self, client: Client, _: int) -> None:
+    async def _learners(self, client: Client, number: int) -> None:
         cluster = client.cluster
         if learners := [one.ID for one in (await cluster.member_list()).members if one.isLearner]:
             await self._undo(("learner", learners[0]), cluster.member_remove(learners[0]))
         else:
-            added = await cluster.member_add([self._learner_url], learner=True)
+            # A new URL each time: stock derives the ID from it and the second, and never reuses one.
+            url = "http://127.1.{}.{}:{}".format(*divmod(number, 256), self._learner_port)
+            added = await cluster.member_add([url], learner=True)
             self._facts["learner", added.member.ID] = True
 
     async def _check(self) -> None:
