@@ -110,7 +110,7 @@ class Load(Worker):
         if learners := [one.ID for one in (await cluster.member_list()).members if one.isLearner]:
             await self._undo(("learner", learners[0]), cluster.member_remove(learners[0]))
         else:
-            # A new URL each time: stock derives the ID from it and the second, and never reuses one.
+            # Stock derives the ID from the URL and the second, and rejects one that was removed.
             url = "http://127.1.{}.{}:{}".format(*divmod(number, 256), self._learner_port)
             added = await cluster.member_add([url], learner=True)
             self._facts["learner", added.member.ID] = True
