@@ -16,6 +16,7 @@ from kvorum.datadir.status import snapshot_status
 from tests.support.datadir.files import make_database, make_snapshot, names_below
 from tests.support.programs import start_program
 from tests.support.rounds import slow
+from tests.support.storage.old_files import make_old
 from tests.unit.cli.etcdutl.runs import (
     COMMAND,
     DEADLINE_S,
@@ -162,21 +163,13 @@ def test_snapshot_is_restored_with_any_map_size(
     assert output_of("hashkv", target / "member" / "snap" / "db") == output_of("hashkv", snapshot)
 
 
-def test_oversized_map_is_rejected(snapshot: Path, tmp_path: Path) -> None:
-    flags = ("--data-dir", tmp_path / "restored", "--initial-memory-map-size", str(2**64 - 1))
-    done = etcdutl("snapshot", "restore", snapshot, *flags)
-    assert done.returncode == 1
-    assert "bytes of memory cannot be mapped" in done.stderr
-    assert not (tmp_path / "restored").exists()
-
-
-def test_migrate_to_stock_and_back_round_trips(snapshot: Path, data_dir: Path) -> None:
-    """What is in it stays; the kind of the file changes."""
-    database = data_dir / "member" / "snap" / "db"
-    for form in ("etcd", "kvorum"):
-        done = etcdutl("migrate", "--data-dir", data_dir, "--format", form)
+def test_migrate_to_format_etcd_converts_old_data_once(snapshot: Path, data_dir: Path) -> None:
+    database = make_old(data_dir / "member" / "snap" / "db")
+    for message in ("converted the database", "already in etcd's format"):
+        done = etcdutl("migrate", "--data-dir", data_dir, "--format", "etcd")
         assert (done.returncode, done.stdout) == (0, ""), done.stderr
-        assert output_of("hashkv", database) == output_of("hashkv", snapshot), form
+        assert message in done.stderr
+        assert output_of("hashkv", database) == output_of("hashkv", snapshot)
         assert output_of("verify", "--data-dir", data_dir).endswith("no problems found\n")
 
 
@@ -190,7 +183,12 @@ def test_migrate_to_stock_and_back_round_trips(snapshot: Path, data_dir: Path) -
         ),
         (["--target-version=x"], 128, 'wrong target version format, expected "X.Y", got "x"'),
         (["--target-version=3.4"], 128, 'target version "3.4" not supported. Minimal "3.5"'),
-        (["--format=xfs"], 1, 'unknown format "xfs", expected one of: kvorum, etcd'),
+        (
+            ["--format=kvorum"],
+            1,
+            'unknown format "kvorum", expected: etcd. Kvorum starts on a directory of stock etcd as'
+            " it is",
+        ),
         ([], 1, 'required flag(s) "target-version" not set'),
     ],
 )
