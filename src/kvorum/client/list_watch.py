@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable
+from operator import itemgetter
 from typing import TYPE_CHECKING, Generic, TypeVar
 
 from kvorum.client.background import result_of, stop
@@ -68,14 +69,21 @@ class ListWatch(Generic[VersionT]):
     async def load(self, timeout_s: Timeout) -> None:
         """List the range, and watch from there. Otherwise `receive` does so, with retries."""
         kvs, header = await read_range(self._client, *self._keys, timeout_s=timeout_s)
-        old, new = self.contents, {kv.key: self._keep(kv) for kv in kvs}
-        changed = {kv.key: kv for kv in kvs if old.get(kv.key) != new[kv.key]}
+        old, new = self.contents, dict[bytes, VersionT]()
+        difference: Difference[VersionT] = []
+        for kv in kvs:
+            key = kv.key
+            before = old.get(key)
+            new[key] = kept = self._keep(kv)
+            if before is None or before != kept:
+                difference.append((key, before, kv))
+        difference += [(key, before, None) for key, before in old.items() if key not in new]
+        difference.sort(key=itemgetter(0))
         self.contents, self.revision = new, header.revision
         self.history = KnownHistory()
         self.history.add(header)
         self.lists_count += 1
-        keys = sorted([*changed, *old.keys() - new.keys()])
-        self._on_list([(key, old.get(key), changed.get(key)) for key in keys])
+        self._on_list(difference)
         self._watch()
 
     async def receive(self) -> WatchResponse | None:

@@ -62,8 +62,10 @@ class AsyncCache(Resource, Mapping[T, T]):
 
     def snapshot(self) -> dict[T, T]:
         """Return a copy in key order, as the store was at one revision."""
-        items = sorted(self._contents().copy().items())
-        return {self._codec.decode(key): value for key, value in items if value is not None}
+        contents, decode = self._contents().copy(), self._codec.decode
+        return {
+            decode(key): value for key in sorted(contents) if (value := contents[key]) is not None
+        }
 
     async def sync(self, *, timeout_s: Timeout = DEFAULT) -> None:
         """Wait until the cache reflects every write that completed before this call."""

@@ -9,7 +9,7 @@ from concurrent.futures import ThreadPoolExecutor
 import pytest
 
 from kvorum import AsyncEtcd, Etcd
-from kvorum.client import ClientClosedError
+from kvorum.client import Change, ClientClosedError, PrefixCache
 
 
 def test_callback_may_read_the_cache_and_the_store(etcd: Etcd) -> None:
@@ -51,3 +51,18 @@ async def test_coroutine_callback_is_awaited(client: AsyncEtcd) -> None:
     await client.put("c/a", "1")
     async with asyncio.timeout(60):
         assert await events.get() == await events.get()
+
+
+async def test_prefix_cache_reports_whole_key_values_and_keeps_its_own(client: AsyncEtcd) -> None:
+    changes: list[Change] = []
+    await client.put("c/a", "first", ttl_s=600)
+    (first,) = (await client.client.kv.get(b"c/a")).kvs
+    async with PrefixCache(client.client, b"c/", on_change=changes.extend) as cache:
+        cache[b"c/a"].value = b"changed by the caller"
+        assert cache[b"c/a"] == first
+        await client.put("c/a", "second")
+        (second,) = (await client.client.kv.get(b"c/a")).kvs
+        await client.delete("c/a")
+        await cache.sync()
+    versions = [(change.old, change.new) for change in changes]
+    assert versions == [(None, first), (first, second), (second, None)]
