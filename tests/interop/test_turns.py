@@ -53,9 +53,10 @@ def test_turns_after_a_downgrade_and_an_upgrade(older: str, newer: str, size: in
     with loaded_cluster([f"kvorum{newer}"] * size) as (cluster, load):
         with load:
             load.wait_rounds(10)
-            asyncio.run(enable_downgrade())
-            for index in range(size):
-                cluster.wait_log(index, "The server is ready to downgrade")
+        load.check()
+        asyncio.run(enable_downgrade())
+        for index in range(size):
+            cluster.wait_log(index, "The server is ready to downgrade")
         if older == "3.4":  # stock 3.4 knows no downgrade
             take_turn(cluster, load, "kvorum3.4")
             cluster.wait_version_everywhere(older)
@@ -76,9 +77,13 @@ def test_stock_tools_work_on_the_file_of_a_killed_member(version: str, tmp_path:
     etcdutl, copy = require_stock(version).etcdutl, tmp_path / "copy.db"
     with start_member(f"kvorum{version}") as server:
         write(server, "key", 200)
+        etcdctl = require_stock(version).etcdctl, f"--endpoints={server.target}"
+        if version == "3.6":  # its hashkv panics on a key with a lease, also in stock's own file
+            for lease in state_of(server).leases:
+                output_of(*etcdctl, "lease", "revoke", f"{lease:x}")
         before, database = state_of(server), server.data_dir / "member/snap/db"
-        output_of(require_stock(version).etcdctl, f"--endpoints={server.target}", "defrag")
-        server.kill9()  # the defragmentation has committed all writes
+        output_of(*etcdctl, "snapshot", "save", tmp_path / "snapshot.db")  # commits all writes
+        server.kill9()
         shutil.copy(database, copy)
         # etcd-backup-restore deletes a data directory unless this passes.
         output_of(require_bbolt() / "bbolt", "check", database)

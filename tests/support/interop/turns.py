@@ -46,7 +46,7 @@ class Load(Worker):
         wait_until(lambda: self._rounds >= Counter(goal), lambda: (self._rounds, self._failures))
 
     def check(self) -> None:
-        """Assert that every member has all acknowledged changes, and that their hashes agree."""
+        """Assert that all members have every acknowledged change and one hash; drop learners."""
         asyncio.run(self._check())
 
     def _run(self) -> None:
@@ -128,6 +128,9 @@ class Load(Worker):
 
         async with self.client() as client:
             await async_wait_until(have_one_hash, "the members differ")
+            for one in (await client.cluster.member_list()).members:
+                if one.isLearner:  # it never runs, which would freeze the cluster version
+                    await self._undo(("learner", one.ID), client.cluster.member_remove(one.ID))
 
 
 async def _facts_of(client: Client) -> set[Fact]:
