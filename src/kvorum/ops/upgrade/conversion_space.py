@@ -5,21 +5,24 @@ from __future__ import annotations
 import shutil
 from collections.abc import Iterator
 from contextlib import suppress
+from typing import Final
 
 from kvorum.golang.text import format_size
 from kvorum.ops.cluster_status import ClusterView
 from kvorum.ops.errors import OperationError
 from kvorum.ops.upgrade.preflight import PreflightFinding
 from kvorum.ops.upgrade.process_lookup import find_process
-from kvorum.storage.bulk import COPY_SIZE_FACTOR
 from kvorum.storage.lmdb import is_lmdb
 from kvorum.storage.lmdb.conversion import SPARE_BYTES
+
+SIZE_FACTOR: Final = 1.25
+"""A converted file was measured at 0.75 to 1.1 times the pages in use."""
 
 
 def check_conversion_space(view: ClusterView) -> Iterator[PreflightFinding]:
     """Yield a note for each such member whose disk may be too full.
 
-    It does not block, because the need is an upper bound: a running member's rows cannot be read.
+    It does not block, because the need is an estimate: a running member's rows cannot be read.
     """
     for member in view.members:
         with suppress(OperationError, OSError):  # the member is out of sight
@@ -27,10 +30,10 @@ def check_conversion_space(view: ClusterView) -> Iterator[PreflightFinding]:
             database = process and next(process.written("/snap/db"), None)
             if not (member.status and database and is_lmdb(database)):
                 continue
-            size = int(COPY_SIZE_FACTOR * member.status.dbSizeInUse) + SPARE_BYTES
+            size = int(SIZE_FACTOR * member.status.dbSizeInUse) + SPARE_BYTES
             if (free := shutil.disk_usage(database.parent).free) < size:
                 problem = (
-                    "its first start with this release converts its database, which needs up to"
+                    "its first start with this release converts its database, which needs about"
                     f" {format_size(size)} of disk space, and {format_size(free)} is free"
                 )
                 remedy = "Free some space first, or the member may not start"
