@@ -2,19 +2,15 @@
 
 from __future__ import annotations
 
-import sys
 from collections.abc import Iterator
-from difflib import SequenceMatcher
 from itertools import zip_longest
 
-from kvorum.console.alignment import Run, align, count_equal
 from kvorum.console.api.call import RESPONSE_BYTES, Document, json_size
 from kvorum.console.values import Value
+from kvorum.ops.keys.alignment import Run, align, align_lines
 
 ROWS_MAX = 2_000
 CONTEXT_LINES = 3
-COMPARED_LINES_MAX = 2_000
-"""For `difflib`, between the first and the last difference."""
 UNCUT_CHARS_MAX = 2_000
 """Of a line, or of one change in it."""
 CONTEXT_CHARS = 60
@@ -93,7 +89,7 @@ def _joined(parts: list[tuple[bool, str]]) -> tuple[str, list[tuple[int, int]]]:
 def side_by_side(before: str, after: str) -> Iterator[Row]:
     """Yield the rows of a line diff: the changes, with some unchanged lines around each."""
     old, new = (text.split("\n") if text else [] for text in (before, after))
-    blocks = _blocks(old, new)
+    blocks = align_lines(old, new)
     if not any(is_changed for is_changed, _, _ in blocks):
         return
     for is_changed, left, right in blocks:
@@ -104,37 +100,6 @@ def side_by_side(before: str, after: str) -> Iterator[Row]:
         if not is_changed and len(rows) > 2 * CONTEXT_LINES + 1:
             rows[CONTEXT_LINES:-CONTEXT_LINES] = [(False, None, None)]
         yield from rows
-
-
-def _blocks(old: list[str], new: list[str]) -> list[tuple[bool, range, range]]:
-    """Partition both texts into blocks: whether it changed, and its line indexes in each."""
-    head = count_equal(old, new)
-    tail = count_equal(old[head:][::-1], new[head:][::-1])
-    left, right = range(head, len(old) - tail), range(head, len(new) - tail)
-    if max(len(left), len(right)) > COMPARED_LINES_MAX:
-        middle = list(_long_blocks(old[head : left.stop], new[head : right.stop], head))
-    else:
-        matcher = SequenceMatcher(None, old[head : left.stop], new[head : right.stop])
-        middle = [
-            (tag != "equal", left[a:b], right[c:d]) for tag, a, b, c, d in matcher.get_opcodes()
-        ]
-    ends = range(left.stop, len(old)), range(right.stop, len(new))
-    return [(False, range(head), range(head)), *middle, (False, *ends)]
-
-
-def _long_blocks(old: list[str], new: list[str], start: int) -> Iterator[tuple[bool, range, range]]:
-    """Align many lines as two texts, with one character for each distinct line."""
-    lines = dict.fromkeys([*old, *new])
-    if len(lines) > sys.maxunicode:
-        yield True, range(start, start + len(old)), range(start, start + len(new))
-        return
-    chars = {line: chr(number) for number, line in enumerate(lines)}
-    texts = ("".join(chars[line] for line in side) for side in (old, new))
-    left = right = range(start)
-    for is_changed, before, after in align(*texts):
-        left = range(left.stop, left.stop + len(before))
-        right = range(right.stop, right.stop + len(after))
-        yield is_changed, left, right
 
 
 def _line(lines: list[str], index: int | None) -> Line | None:

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import base64
-import difflib
 import os
 from collections.abc import Iterator, Sequence
 
@@ -11,11 +10,13 @@ from kvorum.cli.kvorum.runner import Operation
 from kvorum.cli.shared.cobra import Context
 from kvorum.errors import ConfigError
 from kvorum.golang.quote import quote, to_bytes
+from kvorum.ops.keys.alignment import align_lines
 from kvorum.ops.keys.pager import Range
 from kvorum.proto.kv_pb2 import KeyValue
 from kvorum.proto.ranges import prefix_range
 
 SHOWN_CHARS = 60
+CONTEXT_LINES = 1
 
 
 def single_argument(call: Context, what: str) -> bytes:
@@ -63,11 +64,38 @@ def key_document(kv: KeyValue | None) -> dict[str, object] | None:
 
 
 def diff_lines(old: str, new: str) -> list[str]:
-    """Return a line diff if both values are text and one has several lines."""
+    """Return a unified diff if both values are text and one has several lines."""
     before, after = old.splitlines(), new.splitlines()
     if max(len(before), len(after)) < 2 or not all(map(str.isprintable, [*before, *after])):
         return []
-    return list(difflib.unified_diff(before, after, lineterm="", n=1))[2:]
+    hunks: list[list[tuple[range, range]]] = []
+    for is_changed, removed, added in align_lines(before, after):
+        if is_changed:
+            if not hunks or removed.start - hunks[-1][-1][0].stop > 2 * CONTEXT_LINES:
+                hunks.append([])
+            hunks[-1].append((removed, added))
+    return [line for changes in hunks for line in _hunk(before, after, changes)]
+
+
+def _hunk(before: list[str], after: list[str], changes: list[tuple[range, range]]) -> list[str]:
+    (first_old, first_new), (last_old, last_new) = changes[0], changes[-1]
+    lead, trail = (
+        min(CONTEXT_LINES, first_old.start),
+        min(CONTEXT_LINES, len(before) - last_old.stop),
+    )
+    old = range(first_old.start - lead, last_old.stop + trail)
+    new = range(first_new.start - lead, last_new.stop + trail)
+    lines, shown = [f"@@ -{_span(old)} +{_span(new)} @@"], old.start
+    for removed, added in changes:
+        lines += [f" {line}" for line in before[shown : removed.start]]
+        lines += [f"-{before[at]}" for at in removed] + [f"+{after[at]}" for at in added]
+        shown = removed.stop
+    return lines + [f" {line}" for line in before[shown : old.stop]]
+
+
+def _span(lines: range) -> str:
+    """Format a hunk's lines as `diff -u` does: an empty span names the line before it."""
+    return f"{lines.stop}" if len(lines) == 1 else f"{lines.start + bool(lines)},{len(lines)}"
 
 
 def columns(rows: Sequence[tuple[str, ...]]) -> Iterator[str]:

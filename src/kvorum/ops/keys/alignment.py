@@ -2,13 +2,17 @@
 
 from __future__ import annotations
 
+import sys
 from collections.abc import Iterator, Sequence
+from difflib import SequenceMatcher
 from itertools import groupby, product, takewhile
 from operator import eq, itemgetter
 
 ANCHOR_CHARS = (64, 8)
 ANCHOR_PLACES = (0.5, 0.25, 0.75, 0.05, 0.95)
 DEPTH_MAX = 10
+COMPARED_LINES_MAX = 2_000
+"""For `difflib`, between the first and the last difference."""
 
 Run = tuple[bool, str, str]
 """Whether a part has changed, and its old and new text."""
@@ -27,6 +31,37 @@ def align(old: str, new: str) -> list[Run]:
         _, olds, news = zip(*group, strict=True)
         runs.append((is_changed, "".join(olds), "".join(news)))
     return runs
+
+
+def align_lines(old: list[str], new: list[str]) -> list[tuple[bool, range, range]]:
+    """Partition both texts into blocks: whether it changed, and its line indexes in each."""
+    head = count_equal(old, new)
+    tail = count_equal(old[head:][::-1], new[head:][::-1])
+    left, right = range(head, len(old) - tail), range(head, len(new) - tail)
+    if max(len(left), len(right)) > COMPARED_LINES_MAX:
+        middle = list(_long_blocks(old[head : left.stop], new[head : right.stop], head))
+    else:
+        matcher = SequenceMatcher(None, old[head : left.stop], new[head : right.stop])
+        middle = [
+            (tag != "equal", left[a:b], right[c:d]) for tag, a, b, c, d in matcher.get_opcodes()
+        ]
+    ends = range(left.stop, len(old)), range(right.stop, len(new))
+    return [(False, range(head), range(head)), *middle, (False, *ends)]
+
+
+def _long_blocks(old: list[str], new: list[str], start: int) -> Iterator[tuple[bool, range, range]]:
+    """Align many lines as two texts, with one character for each distinct line."""
+    lines = dict.fromkeys([*old, *new])
+    if len(lines) > sys.maxunicode:
+        yield True, range(start, start + len(old)), range(start, start + len(new))
+        return
+    chars = {line: chr(number) for number, line in enumerate(lines)}
+    texts = ("".join(chars[line] for line in side) for side in (old, new))
+    left = right = range(start)
+    for is_changed, before, after in align(*texts):
+        left = range(left.stop, left.stop + len(before))
+        right = range(right.stop, right.stop + len(after))
+        yield is_changed, left, right
 
 
 def _split(old: str, new: str, depth: int) -> Iterator[Run]:
