@@ -52,7 +52,9 @@ async def counted(etcd, *_):
 
 
 async def read_in_transaction(etcd, *_):
-    return (await result(etcd.transaction(success=[etcd.transactions.get_prefix(PREFIX)]))).entries
+    return (await result(etcd.transaction(success=[etcd.transactions.get_prefix(PREFIX)]))).ranges[
+        0
+    ]
 
 
 BULK = {

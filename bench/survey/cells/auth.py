@@ -70,3 +70,27 @@ def lists(side):
         for _ in range(50):
             responses = member.UserList(), member.RoleList(), member.RoleGet(role="wide")
     return list(map(digest_response, responses))
+
+
+@cell("auth/large-role", "20 grants to a role with N overlapping permissions", size=100)
+def large_role(side, count):
+    ranges = [{"key": b"/%06d" % n, "range_end": b"/%06d" % (n + 7)} for n in range(count + 20)]
+    grants = [{"name": "role", "perm": one} for one in ranges]
+    with side.member() as member:
+        member.RoleAdd(name="role")
+        member.many("RoleGrantPermission", grants[20:])
+        with side.cpu(member):
+            member.many("RoleGrantPermission", grants[:20])
+        return digest_response(member.RoleGet(role="role"))
+
+
+@cell("auth/delete-roles", "delete 20 roles among N users", size=100)
+def delete_roles(side, count):
+    users = [f"user{n}" for n in range(count)]
+    with side.member() as member:
+        member.many("UserAdd", ({"name": one, "options": {"no_password": True}} for one in users))
+        member.many("RoleAdd", ({"name": one} for one in users[:20]))
+        member.many("UserGrantRole", ({"user": one, "role": one} for one in users[:20]))
+        with side.cpu(member):
+            member.many("RoleDelete", ({"role": one} for one in users[:20]))
+        return [list(member.UserGet(name=one).roles) for one in users[:20]]

@@ -45,12 +45,12 @@ def run_calls(client, name, member, side, count):
     return True
 
 
-@growth_table(rows(BULK, "one call for N deep keys"), size=SIZE)
+@growth_table(rows(BULK, "one call for N deep keys"), size=SIZE, rounds=3)
 def bulk(client, name, side, count):
     return run_calls(client, name, shaped(side.stock, count).member, side, count)
 
 
-@growth_table(rows(SINGLE, "N calls; what they open stays open"), size=50)
+@growth_table(rows(SINGLE, "N calls; what they open stays open"), size=50, rounds=3)
 def single(client, name, side, count):
     with holding(side.stock, pairs("deep", count)) as member:
         return run_calls(client, name, member, side, count)
