@@ -115,7 +115,7 @@ async def test_offline_copies_need_no_room_for_free_pages(disk: Path, kind: str)
     done = run_python("-m", "kvorum.cli.etcdutl", "snapshot", *restore)
     assert done.returncode == 0, done.stderr
     leave_free(disk, 4)
-    with pytest.raises(ConfigError, match="needs up to 5 MiB"):
+    with pytest.raises(ConfigError, match="needs 6 MiB"):
         defrag(disk / "data")
     leave_free(disk, 6)
     assert defrag(disk / "data").after_bytes < 6 * MIB
