@@ -238,11 +238,8 @@ def test_no_pinned_path_is_turned_into_its_name() -> None:
 
     assert violations(conversions) == {
         "server/options.py": ["Path(self.data_dir or f'{self.name}.etcd')", "Path(self.wal_dir)"],
-        # These get text that already leads through the directory's descriptor.
-        "server/api/raft.py": ["Path(path)", "Path(path)"],
-        "server/workers/conversion.py": ["Path(received)", "Path(target)"],
-        "server/workers/hash.py": ["Path(path)"],
-        "server/workers/snapshot.py": ["Path(path)"],
+        "server/api/raft.py": ["Path(path)"],  # only for its last part
+        "server/workers/worker.py": ["Path(name)"],  # only for messages
     }
 
 
