@@ -11,7 +11,7 @@ from pathlib import Path
 import grpc
 import pytest
 
-from kvorum.storage.lmdb_file import LmdbFile
+from kvorum.storage.bbolt import BoltFile
 from tests.runbook.test_compaction_and_quota import status_fields
 from tests.support.calls import Calls
 from tests.support.commands import CLIENTS, output_of
@@ -66,7 +66,7 @@ def test_M3_online_defrag_shrinks_database(client: str) -> None:
         assert output_of(at, "get", "k/7").startswith("k/7\n5x")
         server.stop()
         if not under_test_is_stock():
-            with LmdbFile.open(server.data_dir / "member" / "snap" / "db") as file:
+            with BoltFile.open(server.data_dir / "member" / "snap" / "db") as file:
                 assert file.check() == []
 
 

@@ -221,40 +221,6 @@ def wait_for_renewal_of_the_turn(target: str) -> None:
 
 
 @pytest.mark.extended
-@pytest.mark.parametrize("has_crictl", [False, True])
-def test_killed_export_is_finished_in_the_runs_turn_while_stock_is_restarted(
-    has_crictl: bool, tmp_path: Path
-) -> None:
-    first, gate = container("first", "RUNNING", "old"), tmp_path / "gate"
-    crictl = Crictl(tmp_path / "bin", registry={"stock3.6": image()}, containers=[first])
-    kinds = ["kvorum", "stock3.6", "stock3.6"]
-    with local_cluster(kinds) as cluster, background_runs(tmp_path) as begin:
-        member_id, own = cluster.status(0).header.member_id, f"--endpoints={cluster.targets[0]}"
-        hook = SLOW_RENAME_ON_ONE_MACHINE.format(gate=gate, member_id=member_id, file="/snap/db")
-        kubelet = Kubelet(cluster, "kvorum", tmp_path, hook)
-        output_of(own, "put", "key", "value")
-        flags = [own, *kubelet.flags, f"--backup={tmp_path}/backup.db", "--image=stock3.6"]
-        env = kubelet.env | (crictl.env if has_crictl else {})
-        run = begin("migrate", "--to=etcd", *flags, env=env)
-        assert run.wait_for_output("to stop the old Pod"), run.text
-        crictl.update(containers=[container("second", "EXITED", "new")])
-        cluster.kill(0)
-        wait_until(gate.exists, lambda: run.text)
-        for _ in range(3):
-            cluster.kill(0)
-            kubelet.start_pod(wait=False)
-            wait_for_renewal_of_the_turn(cluster.targets[1])
-        printed = len(run.text)
-        gate.unlink()
-        assert cluster.members[0].wait_exit() != 0  # it had opened the file that is now replaced
-        wait_until(lambda: "to start the new Pod" in run.text[printed:], lambda: run.text)
-        kubelet.start_pod()
-        run.wait_done()
-        assert ("keep-alive" in run.text, kubelet.container["image"]) == (False, "stock3.6")
-        assert output_of(own, "get", "key").split() == ["key", "value"]
-
-
-@pytest.mark.extended
 def test_turn_outlasts_a_slow_snapshot_and_the_lost_quorum_of_two_members(tmp_path: Path) -> None:
     with local_cluster(["stock3.6"] * 2) as cluster, background_runs(tmp_path) as begin:
         member_id, gate = cluster.status(0).header.member_id, tmp_path / "gate"

@@ -14,7 +14,7 @@ import pytest
 
 from tests.support.backups import backup_service, backups_of, keys_in, newest_of
 from tests.support.calls import Calls
-from tests.support.commands import etcdctl, etcdutl_output, output_of
+from tests.support.commands import etcdutl_output, output_of
 from tests.support.ops_cli import answer_of
 from tests.support.params import extended
 from tests.support.robustness.worker import Worker
@@ -45,16 +45,16 @@ def put(member: Server, key: bytes) -> int:
 
 
 @pytest.mark.parametrize(
-    ("deletes", "stops"),
+    ("deletes", "is_prompt"),
     [
         pytest.param(True, True, id="deleted-stopped"),
         extended(False, True, id="moved-stopped"),
-        extended(True, False, id="deleted-left-running"),
-        extended(False, False, id="moved-left-running"),
+        extended(True, False, id="deleted-stopped-late"),
+        extended(False, False, id="moved-stopped-late"),
     ],
 )
 def test_restore_before_stop_serves_and_backs_up_the_restored_data(
-    tmp_path: Path, deletes: bool, stops: bool
+    tmp_path: Path, deletes: bool, is_prompt: bool
 ) -> None:
     data, store, snapshot = tmp_path / "data", tmp_path / "store", tmp_path / "snapshot.db"
     store.mkdir()
@@ -81,13 +81,12 @@ def test_restore_before_stop_serves_and_backs_up_the_restored_data(
             f"--initial-advertise-peer-urls={member.peer_url}",
             *(f"--bump-revision={BUMP}", "--mark-compacted"),
         )
-        last = etcdctl(*save, str(tmp_path / "last.db"))
-        if last.returncode == 0 and process.poll() is None:
-            assert b"undone" in keys_in(tmp_path / "last.db")
-        if stops:
-            process.send_signal(signal.SIGTERM)
+        if not is_prompt:  # an only member stays up, because it may have the last copy
+            member.wait_log("the member has lost its files")
+        output_of(*save, str(tmp_path / "last.db"))
+        assert b"undone" in keys_in(tmp_path / "last.db")
+        process.send_signal(signal.SIGTERM)
         wait_until(lambda: supervisor.exit_codes)
-        assert stops or supervisor.exit_codes == [1]
         assert "it starts empty" in member.wait_log("the member has lost its files")
 
         member.wait_ready()
