@@ -176,7 +176,9 @@ def leaves_from(node: Node, start: bytes) -> Iterator[int]:
 def last_key(pages: Pages, node: Node) -> bytes:
     """Return the highest key, or b"" if there is none. Raises BadPage."""
     if isinstance(node, Branch):
-        keys = (last_key(pages, child) for child in reversed(node.children))
-        return next(filter(None, keys), b"")
+        for child in reversed(node.children):
+            if key := last_key(pages, child):
+                return key
+        return b""
     rows = read_leaf(pages, node)[0] if node != NO_PAGE else []
     return rows[-1][0] if rows else b""
