@@ -13,6 +13,7 @@ import pytest
 from tests.support.certificates import Certificates
 from tests.support.commands import etcdctl, get, is_well, output_of, own_address, running_etcd
 from tests.support.servers import READY_DEADLINE_S, start_server
+from tests.support.storage.old_files import make_old
 
 
 def peer_variables(address: str) -> dict[str, str]:
@@ -146,3 +147,17 @@ def test_systemd_is_notified_when_ready(tmp_path: Path) -> None:
         with start_server(env={"NOTIFY_SOCKET": str(address)}) as server:
             assert daemon.recv(100) == b"READY=1"
             assert is_well(server.host, server.client_port)
+
+
+def test_systemd_is_asked_to_wait_for_a_conversion(tmp_path: Path) -> None:
+    address = tmp_path / "notify"
+    with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as daemon:
+        daemon.bind(str(address))
+        daemon.settimeout(READY_DEADLINE_S)
+        with start_server(env={"NOTIFY_SOCKET": str(address)}) as server:
+            assert daemon.recv(100) == b"READY=1"
+            server.stop()
+            make_old(server.data_dir / "member/snap/db")
+            server.restart()
+            assert daemon.recv(100) == b"EXTEND_TIMEOUT_USEC=90000000"
+            assert daemon.recv(100) == b"READY=1"

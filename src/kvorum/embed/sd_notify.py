@@ -1,4 +1,4 @@
-"""systemd notifications: readiness and stop timeout extension.
+"""systemd notifications: readiness, and more time for a start.
 
 Source: sd_notify(3).
 """

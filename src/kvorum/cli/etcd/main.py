@@ -11,11 +11,14 @@ import os
 import signal
 import sys
 from collections.abc import Sequence
+from contextlib import suppress
+from pathlib import Path
 
 from kvorum.cli import die_of, die_of_interrupts, is_init
 from kvorum.cli.etcd.event_loop import run_loop
 from kvorum.cli.etcd.prepare import EXIT_ERROR, EXIT_OK, log_start_failure, prepare
 from kvorum.cli.etcd.process import notify_init_daemon, unblock_stderr
+from kvorum.embed import sd_notify
 from kvorum.embed.member import Member
 from kvorum.embed.open_files import raise_file_limit
 from kvorum.errors import KvorumError
@@ -23,9 +26,13 @@ from kvorum.logs.logger import Logger
 from kvorum.logs.outputs import early_logger
 from kvorum.logs.python_warnings import route_warnings
 from kvorum.server.server import RemovedError
+from kvorum.storage.lmdb import is_lmdb
 from kvorum.threads import NO_THREAD
 
 _SIGNALS = (signal.SIGTERM, signal.SIGINT)
+_START_S = 90
+"""systemd's default `TimeoutStartSec`."""
+_CONVERSION_BYTES_PER_S_MIN = 5 << 20
 
 
 async def serve(member: Member, log: Logger) -> int:
@@ -89,6 +96,14 @@ def log_removed(log: Logger, error: RemovedError) -> int:
     return EXIT_OK
 
 
+def _extend_start_timeout(database: Path) -> None:
+    """Have systemd wait for the conversion of old data, which starts over if it is killed."""
+    if sd_notify.is_listening() and is_lmdb(database):
+        with suppress(OSError):  # then systemd waits as long as it was told to
+            wanted_s = _START_S + database.stat().st_size // _CONVERSION_BYTES_PER_S_MIN
+            sd_notify.notify(f"EXTEND_TIMEOUT_USEC={wanted_s * 1_000_000}")
+
+
 def _go_name(number: signal.Signals) -> str:
     return {signal.SIGTERM: "terminated", signal.SIGINT: "interrupt"}.get(number, number.name)
 
@@ -105,6 +120,7 @@ def main(argv: Sequence[str] | None = None) -> None:
     log.route_libraries()
     route_warnings(log.logger)
     raise_file_limit()
+    _extend_start_timeout(config.snap_path / "db")
     code = run_loop(serve(Member(config, log.logger), log.logger))
     gc.freeze()  # skips the final GC pass over the member's state
     die_of_interrupts()  # the loop has restored Python's handler
