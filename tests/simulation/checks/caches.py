@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING
 
 from kvorum.server.apply.state import State
 from kvorum.storage import Backend
-from kvorum.storage.buckets import CONSISTENT_INDEX, META, BUCKETS
+from kvorum.storage.buckets import BUCKETS, CONSISTENT_INDEX, META
 from tests.simulation.checks import divergence, hashes
 from tests.simulation.model.model_auth import WRITE
 

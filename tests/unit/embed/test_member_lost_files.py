@@ -149,6 +149,17 @@ async def test_member_without_its_files_touches_no_others(
     assert stamps(data) == before
 
 
+async def test_only_member_stays_if_a_new_wal_segment_finds_the_loss(data: Path) -> None:
+    async with member_at(data) as member:
+        await wait_idle(member)
+        shutil.rmtree(data)
+        member.server.installer._wal._segment_bytes = 1
+        with pytest.raises(StoppedError):
+            await put(member.server, b"lost")
+        assert await saved_revision(member, data.with_name("snapshot")) == 2
+        assert (member.server.failed.done(), member.server.node.disk.waited_s()) == (False, 0)
+
+
 @pytest.mark.usefixtures("fast_monitor")
 @pytest.mark.parametrize("pattern", ["data", f"data/{DATABASE}", "link", "wal", "wal/*.wal"])
 async def test_only_member_without_a_path_gives_a_snapshot_but_takes_no_write(
@@ -165,9 +176,10 @@ async def test_only_member_without_a_path_gives_a_snapshot_but_takes_no_write(
         with pytest.raises(StoppedError):
             await put(member.server, b"lost")
         assert await saved_revision(member, tmp_path / "snapshot") == 2
-        assert not member.server.failed.done()
+        failed = member.server.failed
+        assert not failed.done()
     with pytest.raises(FilesLostError, match=r"only member .* starts empty"):
-        member.server.failed.result()
+        failed.result()
     messages = [event.message for event in events]
     assert messages.count("the member has lost its files") == 1
 

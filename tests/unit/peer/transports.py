@@ -13,7 +13,6 @@ from types import SimpleNamespace
 from typing import Any
 
 from kvorum.config.config import Config
-from kvorum.errors import Code, StatusError
 from kvorum.peer.options import PeerLimits, PeerOptions
 from kvorum.peer.peer import Peer
 from kvorum.peer.service import PeerService, not_started

@@ -48,7 +48,7 @@ from kvorum.server.replication.proposals import Proposals
 from kvorum.server.replication.snapshot_trigger import SnapshotTrigger
 from kvorum.server.scheduling.time_budget import Background, call_in_turn, has_steps_of
 from kvorum.storage.bbolt.engine import Engine
-from kvorum.storage.buckets import META, STORAGE_VERSION
+from kvorum.storage.buckets import CLUSTER, DOWNGRADE, META, STORAGE_VERSION
 
 STORAGE_VERSION_SINCE: Final = Version(3, 6)
 """Since this version the database stores its storage version, and Status has more fields."""
@@ -130,6 +130,9 @@ class State:
         # Bound directly, because every write passes here.
         self.store.on_events, self.store.watched = self.hub.notify, self.hub.index.groups
         self.applier = Applier(self, log)
+        if self.backend.get(CLUSTER, DOWNGRADE) is not None:
+            # A crash may have come between a downgrade and the snapshot that stock needs after it.
+            snapshotter.want(leave_log=not self.cluster.is_at_least(DOWNGRADES_SINCE))
         if self.auth.enabled:
             self.applier.authorize_anonymous_proposals()
 

@@ -72,6 +72,8 @@ class SnapshotTrigger:
         self._trims = options.version >= TRIMMED_SINCE and options.snapshot_count > TRIM_ENTRIES
         self._is_requested = False
         self._leaves_log = False
+        self._is_taking_requested = False
+        """Whether the snapshot that is sealed or being written was requested."""
         self._sealed: _Sealed | None = None
         self._writing = False
         self._needs_purge = True
@@ -92,6 +94,13 @@ class SnapshotTrigger:
         self._is_requested = True
         self._leaves_log = self._leaves_log or leave_log
 
+    @property
+    def is_owed(self) -> bool:
+        """Whether a requested snapshot can be taken, and is not durable yet."""
+        return self._is_taking_requested or (
+            self._is_requested and self._applied_index > self._index
+        )
+
     def _is_due(self) -> bool:
         if self._sealed is not None or self._writing:
             return False
@@ -104,12 +113,13 @@ class SnapshotTrigger:
             batch = self._backend.sealed_count + 1
             data, leaves_log = cluster.encode_v2(), self._leaves_log
             self._sealed = _Sealed(batch, index, term, self.conf_state, data, leaves_log)
+            self._is_taking_requested = self._is_requested
             self._is_requested = self._leaves_log = False
 
     def restored(self, snapshot: Snapshot) -> None:
         """Reset after a leader's snapshot has replaced the state."""
         self._is_requested = self._leaves_log = False
-        self._sealed = None
+        self._sealed, self._is_taking_requested = None, False
         self._needs_purge = True
         self._index = self._applied_index = snapshot.metadata.index
         self.conf_state = snapshot.metadata.conf_state
@@ -154,7 +164,7 @@ class SnapshotTrigger:
         self._files.purge(self._options.max_snapshots)
 
     def _written(self, sealed: _Sealed, node: Node) -> None:
-        self._writing = False
+        self._writing = self._is_taking_requested = False
         if node.is_stopped():
             return  # the storage may lack the snapshot's last entries, and nothing reads it again
         if sealed.last_index <= self._storage.snapshot().metadata.index:

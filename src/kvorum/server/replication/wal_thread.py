@@ -146,6 +146,7 @@ class WalWriter:
         except BaseException as error:
             self._call_on_loop(self._failed, error)
         finally:
+            self._started_s = 0.0
             self._wal.close()
 
     def _work(self, job: WalJob) -> None:

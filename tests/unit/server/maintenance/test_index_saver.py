@@ -142,7 +142,7 @@ async def test_stop_while_the_file_is_created_closes_and_removes_it(tmp_path, mo
     def create_after_stop(path: Path, mode: str, **options):
         loop.call_soon_threadsafe(saving.cancel)
         asyncio.run_coroutine_threadsafe(asyncio.sleep(0.01), loop).result()
-        return files.setdefault(path, open(path, mode, **options))  # noqa: SIM115
+        return files.setdefault(path, open(path, mode, **options))
 
     monkeypatch.setattr(index_saver, "open", create_after_stop, raising=False)
     async with running(tmp_path) as server:
