@@ -61,7 +61,7 @@ SLOW_WORKER = """
 import sys
 from kvorum.server.workers import defrag
 
-defrag._copy_all = lambda *_: sys.stdin.read()  # with the live file's pages pinned
+defrag._copy = lambda *_: sys.stdin.read()  # with the live file's pages pinned
 defrag.main(sys.argv[1:])
 """
 
