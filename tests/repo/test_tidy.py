@@ -212,6 +212,7 @@ def test_only_bootstrap_reads_the_names_of_a_members_directories() -> None:
     del found["server/bootstrap.py"], found["server/options.py"]  # which defines them
     assert found == {
         # before the member opens its files
+        "cli/etcd/main.py": {"snap_path"},
         "embed/bootstrap.py": {"wal_path"},
         "embed/forced_start.py": {"member_path", "wal_path"},
         "embed/member.py": {"data_path"},

@@ -101,11 +101,12 @@ def test_promotion_through_a_follower_is_forwarded_although_auth_is_being_disabl
     ready.cut([ready.leader], [behind])
     ready.call(*auth_request("AuthDisable"))
     root = behind.server.callers.api(lambda: Caller(b"root"))
+    in_sync = ready.id_of(ready.leader)  # one that lags would be refused for that
 
     async def promote() -> None:
         assert behind.server.state.auth.enabled
         with pytest.raises(MemberNotLearnerError):
-            await root.member_promote(ready.id_of(behind))
+            await root.member_promote(in_sync)
 
     promoting = ready.spawn(behind.call(promote()))
     ready.run(0.05)

@@ -9,7 +9,7 @@ import shutil
 from pathlib import Path
 
 from kvorum.durable import suggest_remedy
-from kvorum.errors import describe_error
+from kvorum.errors import CorruptionError, describe_error
 from kvorum.golang.text import format_size
 from kvorum.storage.batch import Rows
 from kvorum.storage.committer import CommitFailedError
@@ -27,11 +27,16 @@ class Refusal(list[Rows]):
         raise self.error()
 
     def error(self) -> CommitFailedError:
-        error = CommitFailedError(
-            f"{self._path}: a batch could not be written ({describe_error(self._cause)};"
-            f" {self._free_space}); {suggest_remedy(self._cause)}, then restart the member: it"
-            " replays what is missing from the WAL"
-        )
+        text = f"{self._path}: a batch could not be written"
+        if isinstance(self._cause, CorruptionError):  # it has its own remedy
+            text += f": {self._cause}"
+        else:
+            text += (
+                f" ({describe_error(self._cause)}; {self._free_space});"
+                f" {suggest_remedy(self._cause)}, then restart the member: it replays what is"
+                " missing from the WAL"
+            )
+        error = CommitFailedError(text)
         error.__cause__ = self._cause
         return error
 

@@ -7,7 +7,6 @@ from tests.support.waiting import wait_until
 LEFTOVERS = (
     "snap/0000000000000001-0000000000000001.snap",
     "snap/0000000000000001.snap.db",
-    "snap/0000000000000001.7.snap.db.tmp",
     "snap/tmp-1.snap",
     "snap/db.tmp.9",
     "wal/0.tmp",

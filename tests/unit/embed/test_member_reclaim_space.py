@@ -13,15 +13,14 @@ import pytest
 
 from kvorum.client import Client, op_put
 from kvorum.embed import Member
-from kvorum.errors import NoSpaceError
+from kvorum.errors import KvorumError, NoSpaceError
 from kvorum.server.maintenance import defrag_space, nospace
 from kvorum.storage.bbolt import BoltFile, BoltLayout, layout
 from kvorum.storage.buckets import KEY
 from tests.support.embed.clusters import cluster_of_three, member_of, new_url
 from tests.support.embed.quota import FULL, OPTIONS, QUOTA, VALUE, fill, log_of
 from tests.support.rows import revision_key
-from tests.support.server.fakes import recording_log
-from tests.support.waiting import async_wait_until
+from tests.support.waiting import TIMEOUT_S, async_wait_until, in_time
 
 pytestmark = pytest.mark.usefixtures("forked_workers")
 
@@ -261,25 +260,23 @@ async def test_matching_rule_copies_a_file_that_has_lost_scattered_rows(tmp_path
         assert len(order) == 2
 
 
-async def test_compaction_beside_reads_and_a_watch_packs_and_logs_damage(tmp_path: Path) -> None:
+async def test_compaction_that_meets_damage_stops_the_member_and_names_the_page(
+    tmp_path: Path,
+) -> None:
     async with (
         member_of(tmp_path, "m1", {"m1": new_url()}) as member,
         Client(member.client_urls, options=OPTIONS) as client,
-        client.watch(b"k", b"l", start_revision=1) as watcher,
     ):
         state = member.server.state
-        state._log, events = recording_log()
         for key in (b"k1", b"k2", b"k3", b"k4", b"k5", b"k1"):
             revision = (await client.kv.put(key, b"value")).header.revision
         state.backend.commit()
-        await anext(watcher)
-        await client.kv.get(b"k", b"l")
         value = state.backend.get(KEY, revision_key(3, 0))
         with state.backend.path.open("r+b") as file:
             data = file.read().replace(revision_key(3, 0) + value, revision_key(4, 1) + value)
             file.seek(0)
             file.write(data)
-        await client.kv.compact(revision, physical=True)
-        state.backend.commit()
-        fields = events.fields_of("compaction found damage in the database")
-        assert fields["error"] == "rows are out of order"
+        await client.kv.compact(revision)
+        with pytest.raises(KvorumError, match=r"page \d+: key.* restore this member") as caught:
+            await in_time(member.wait_failed(), TIMEOUT_S)
+        assert "free disk space" not in str(caught.value)

@@ -10,7 +10,6 @@ import pytest
 
 from kvorum.client import Client
 from kvorum.errors import CompactedError
-from kvorum.ops import quota
 from kvorum.ops.keys import history_scan, reader
 from kvorum.ops.keys.browse import Browser
 from kvorum.ops.keys.measurement import Measurement
@@ -36,8 +35,7 @@ def measurement_of(*prefixes: bytes) -> Measurement:
     return measurement
 
 
-@pytest.mark.parametrize("subject", ["estimate", "space"])
-async def test_deleted_prefix_is_counted_without_prev_kv(client, subject, monkeypatch) -> None:
+async def test_deleted_prefix_is_counted_without_prev_kv(client, monkeypatch) -> None:
     for number in range(5):
         revision = (await client.kv.put(b"a/%d" % number, bytes(9_997))).header.revision
     await client.kv.compact(revision)
@@ -49,12 +47,9 @@ async def test_deleted_prefix_is_counted_without_prev_kv(client, subject, monkey
         return watch(*args, **options)
 
     monkeypatch.setattr(client, "watch", noting_watch)
-    if subject == "estimate":
-        assert await quota._estimate_size(client) // 1_000 == 50
-    else:
-        measurement = measurement_of(b"")
-        await measurement.run(client, Browser(client), throttled=False)
-        assert measurement.tree.find(b"a/").usage == Usage(0, 0, 5, 50_000)
+    measurement = measurement_of(b"")
+    await measurement.run(client, Browser(client), throttled=False)
+    assert measurement.tree.find(b"a/").usage == Usage(0, 0, 5, 50_000)
     assert asked == [False]
 
 

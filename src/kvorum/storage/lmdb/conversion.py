@@ -18,7 +18,7 @@ from itertools import chain
 from pathlib import Path
 from typing import Final
 
-from kvorum.durable import fsync_directory
+from kvorum.durable import discard, fsync_directory
 from kvorum.pinned import replace_own
 from kvorum.storage import logout_file
 from kvorum.storage.bbolt.format import STAMP_BYTES_MAX
@@ -30,6 +30,8 @@ from kvorum.storage.lmdb.file import MARKS_TABLE, LmdbFile, is_lmdb
 SPARE_BYTES: Final = 16 << 20
 """For the file system's own blocks, and the side files."""
 _COPY_PREFIX: Final = "db.tmp.converting."
+_LEFTOVERS: Final = ("db-lock", "*.snap.db-lock", "*.snap.db.tmp")
+"""Lock tables, and received snapshots that were being converted to LMDB."""
 _LOGOUT_PREFIX: Final = b"jwt-logout/"
 
 
@@ -60,8 +62,9 @@ def convert(database: Path, progress: Progress, set_owner: Callable[[Path], None
         if logouts:
             logout_file.write_logouts(logouts_path, logouts)
             set_owner(logouts_path)
+        for path in chain.from_iterable(map(database.parent.glob, _LEFTOVERS)):
+            discard(path)
         for source in reversed(sources):
-            source.path.with_name(f"{source.path.name}-lock").unlink(missing_ok=True)
             replace_own(_copy_of(source), source.path)
             fsync_directory(database.parent)
 

@@ -45,4 +45,5 @@ async def test_start_after_a_crash_takes_the_snapshot(tmp_path: Path) -> None:
         crashed = crashed_copy(tmp_path / "data", tmp_path / "crashed")
     assert snapshot_version(crashed) is None
     async with running(crashed):
-        await async_wait_until(lambda: snapshot_version(crashed) == OLDER)
+        await async_wait_until(lambda: list(crashed.glob("member/snap/0*.snap")))
+    assert snapshot_version(crashed) == OLDER
