@@ -64,7 +64,7 @@ class TreeLoader:
         pages: the file.
         claim: gets each run's first page and length. It must reject a page that it already has,
             which ends a cycle.
-        on_rows: gets the rows of each leaf.
+        on_rows: gets the rows of each leaf; with their values only in the root bucket.
         element_flag: see `leaf_rows`.
     """
 
@@ -116,7 +116,8 @@ class TreeLoader:
         if self._leaf_depth not in {-1, depth}:
             raise BadPage(page_id, f"a leaf at depth {depth}, others at {self._leaf_depth}")
         self._leaf_depth = depth
-        if rows := leaf_rows(page_id, page, self._element_flag):
+        flag = self._element_flag
+        if rows := leaf_rows(page_id, page, flag, has_values=flag != 0):
             check_range(page_id, "leaf", rows[0][0], rows[-1][0], low, high)
             self._on_rows(rows)
 
