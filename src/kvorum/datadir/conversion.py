@@ -13,13 +13,13 @@ from kvorum.clock import monotonic_s
 from kvorum.datadir.ownership import copy_owner
 from kvorum.datadir.stored_state import remove_temp_files
 from kvorum.durable import suggest_remedy
-from kvorum.errors import ConfigError, CorruptionError
+from kvorum.errors import ConfigError
 from kvorum.logs.logger import Logger
 from kvorum.pinned import name_files
 from kvorum.storage.backend import LOCK_WAIT_S
 from kvorum.storage.dirlock import FileLock
 from kvorum.storage.files import Progress
-from kvorum.storage.lmdb import LmdbFile, is_lmdb
+from kvorum.storage.lmdb import is_lmdb
 from kvorum.storage.lmdb.conversion import SPARE_BYTES, convert
 
 LOG_INTERVAL_S: Final = 1.0
@@ -30,17 +30,6 @@ SIZE_FACTOR: Final = 1.25
 def space_needed(size_in_use_bytes: int) -> int:
     """Return the free disk space that suffices to convert a database with this size in use."""
     return int(size_in_use_bytes * SIZE_FACTOR) + SPARE_BYTES
-
-
-def space_needed_for(database: Path) -> int:
-    """Return `space_needed` for a file, or 0 if it needs no conversion. Its member may run."""
-    if not is_lmdb(database):
-        return 0
-    try:
-        with LmdbFile(database) as file:
-            return space_needed(file.size_in_use_bytes())
-    except (ConfigError, CorruptionError):  # a running member has reused a page meanwhile
-        return space_needed(database.stat().st_size)
 
 
 def convert_old_data(

@@ -1,4 +1,4 @@
-"""Read-only dumps of WAL records and database buckets, in Kvorum's or stock etcd's format.
+"""Read-only dumps of WAL records and database buckets.
 
 Passwords, password hashes and tokens are replaced by `REDACTED`. The WAL of a running member can be
 dumped, but its latest records may be missing.

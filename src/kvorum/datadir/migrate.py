@@ -3,7 +3,7 @@
     migrate_storage    sets `storageVersion`, as stock's `etcdutl migrate` does
     prepare_for_stock  also lowers the cluster version (`kvorum.datadir.lowering`)
 
-Both first convert the database of a release up to 0.8.0 (`kvorum.datadir.conversion`).
+Before either changes a database of a release up to 0.8.0, it is converted (`datadir.conversion`).
 
 Source: etcd etcdutl/etcdutl/migrate_command.go, server/storage/schema; docs/facts/disk.md,
 "Storage versions"; docs/facts/commands.md, "etcdutl".
@@ -28,7 +28,7 @@ from kvorum.errors import ConfigError
 from kvorum.logs.logger import Logger
 from kvorum.proto.versions import NEWEST_STOCK, Version, parse_version
 from kvorum.storage import Backend
-from kvorum.storage.buckets import META, STORAGE_VERSION
+from kvorum.storage.buckets import CLUSTER, CLUSTER_VERSION, DOWNGRADE, META, STORAGE_VERSION
 from kvorum.storage.files import Progress
 from kvorum.wal import SnapshotFiles, WalSnapshot, lock_newest, read_wal
 
@@ -87,9 +87,13 @@ def prepare_for_stock(
     """
     if target is not None:
         check_target(target)
-    with StoppedMember(data_dir) as member, member.open_database():
+    with StoppedMember(data_dir) as member, member.open_database() as file:
         if not force:
             check_no_marker(member.snap_dir, _WITHOUT_V2_DATA)
+        version = file.get(CLUSTER.name, CLUSTER_VERSION)
+        if target is None and version and file.get(CLUSTER.name, DOWNGRADE):
+            # A crash may have come between a downgrade and the snapshot that stock needs after it.
+            target = parse_version(version.decode())
     was_old = convert_old_data(member.snap_dir, log, progress=progress, lock_wait_s=0)
     if target is not None:
         try:

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import json
 import os
+from collections.abc import Callable
 from pathlib import Path
 from typing import Final
 
@@ -45,12 +46,16 @@ def read_logouts(path: Path) -> dict[str, int]:
         ) from error
 
 
-def write_logouts(path: Path, logouts: dict[str, int]) -> None:
+def write_logouts(
+    path: Path, logouts: dict[str, int], set_owner: Callable[[Path], None] | None = None
+) -> None:
     """Replace the file atomically and durably. The caller holds the database's lock."""
     beside = path.with_name("db.tmp.logouts")  # any member deletes such a leftover at its start
     with open(beside, "wb", opener=open_private) as file:
         file.write(json.dumps(logouts).encode())
         file.flush()
         os.fsync(file.fileno())
+    if set_owner is not None:
+        set_owner(beside)
     os.replace(beside, path)
     fsync_directory(path.parent)

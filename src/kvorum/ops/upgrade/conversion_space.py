@@ -5,18 +5,14 @@ from __future__ import annotations
 import shutil
 from collections.abc import Iterator
 from contextlib import suppress
-from typing import Final
 
+from kvorum.datadir.conversion import space_needed
 from kvorum.golang.text import format_size
 from kvorum.ops.cluster_status import ClusterView
 from kvorum.ops.errors import OperationError
 from kvorum.ops.upgrade.preflight import PreflightFinding
 from kvorum.ops.upgrade.process_lookup import find_process
 from kvorum.storage.lmdb import is_lmdb
-from kvorum.storage.lmdb.conversion import SPARE_BYTES
-
-SIZE_FACTOR: Final = 1.25
-"""A converted file was measured at 0.75 to 1.1 times the pages in use."""
 
 
 def check_conversion_space(view: ClusterView) -> Iterator[PreflightFinding]:
@@ -30,7 +26,7 @@ def check_conversion_space(view: ClusterView) -> Iterator[PreflightFinding]:
             database = process and next(process.written("/snap/db"), None)
             if not (member.status and database and is_lmdb(database)):
                 continue
-            size = int(SIZE_FACTOR * member.status.dbSizeInUse) + SPARE_BYTES
+            size = space_needed(member.status.dbSizeInUse)
             if (free := shutil.disk_usage(database.parent).free) < size:
                 problem = (
                     "its first start with this release converts its database, which needs about"

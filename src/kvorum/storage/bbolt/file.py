@@ -8,7 +8,7 @@ import os
 import stat
 from collections.abc import Iterator
 from pathlib import Path
-from typing import Final, Literal, Self
+from typing import Final, Self
 
 from kvorum.errors import ConfigError, CorruptionError
 from kvorum.storage.bbolt.check import check_file
@@ -51,8 +51,6 @@ class BoltFile:
 
     Any read may raise CorruptionError. Not thread-safe, but several `rows` iterators may be open.
     """
-
-    kind: Final[Literal["lmdb", "bbolt"]] = "bbolt"
 
     def __init__(self, path: Path, fd: int, metas: list[Meta | str]) -> None:
         """Read the newest of `metas` through `fd`, which `close` closes. See `BoltFile.open`."""

@@ -60,8 +60,7 @@ def convert(database: Path, progress: Progress, set_owner: Callable[[Path], None
             copy_database(source, _copy_of(source), stamp=stamp, progress=progress)
             set_owner(_copy_of(source))
         if logouts:
-            logout_file.write_logouts(logouts_path, logouts)
-            set_owner(logouts_path)
+            logout_file.write_logouts(logouts_path, logouts, set_owner)
         for path in chain.from_iterable(map(database.parent.glob, _LEFTOVERS)):
             discard(path)
         for source in reversed(sources):

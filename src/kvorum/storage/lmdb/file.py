@@ -88,11 +88,6 @@ class LmdbFile:
             self._pages.close()
             raise
 
-    def size_in_use_bytes(self) -> int:
-        """Return the size of the pages that hold rows."""
-        tables = [*self._tables.values(), *self._tail_tables, self._long_table]
-        return sum(one.pages_count for one in tables if one is not None) * self._pages.page_bytes
-
     def bucket_names(self) -> list[bytes]:
         return [name for name in self._tables if name != MARKS_TABLE]
 

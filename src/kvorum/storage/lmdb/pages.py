@@ -71,12 +71,11 @@ def has_magic(page: bytes, data_format: int) -> bool:
 
 
 class Table(NamedTuple):
-    """A table's root page, depth, and numbers of rows and pages."""
+    """A table's root page, depth, and number of rows."""
 
     root: int
     depth: int
     entries: int
-    pages_count: int
 
 
 class Pages:
@@ -149,12 +148,12 @@ class Pages:
         """Parse the table descriptor `raw`, found at `offset` of page `page`."""
         if len(raw) != TABLE_BYTES:
             self.damaged(page * self.page_bytes + offset, f"a table's root of {len(raw)} bytes")
-        _, flags, depth, branches, leaves, overflows, entries, root = _TABLE.unpack(raw)
+        _, flags, depth, _, _, _, entries, root = _TABLE.unpack(raw)
         if flags:
             self.damaged(page * self.page_bytes + offset, f"a table with flags {flags:#x}")
         if depth > DEPTH_MAX or (root == EMPTY_ROOT) != (depth == 0):
             self.damaged(page * self.page_bytes + offset, f"a table of depth {depth}")
-        return Table(root, depth, entries, branches + leaves + overflows)
+        return Table(root, depth, entries)
 
     # Pages.
 

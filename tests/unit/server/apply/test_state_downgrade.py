@@ -4,7 +4,11 @@ from __future__ import annotations
 
 from pathlib import Path
 
+import pytest
+
 from kvorum.cluster import v2store
+from kvorum.datadir.migrate import prepare_for_stock
+from kvorum.logs.logger import NO_LOG
 from kvorum.proto import entries
 from kvorum.proto.membership_pb2 import ClusterVersionSetRequest, DowngradeInfoSetRequest
 from kvorum.proto.versions import Version
@@ -38,12 +42,22 @@ async def test_stop_waits_for_the_snapshot(tmp_path: Path) -> None:
     assert snapshot_version(tmp_path) == OLDER
 
 
-async def test_start_after_a_crash_takes_the_snapshot(tmp_path: Path) -> None:
+@pytest.fixture
+async def crashed(tmp_path: Path) -> Path:
     async with running(tmp_path / "data", backend_batch_interval_s=NEVER_S) as server:
         await downgrade(server)
         server.state.backend.commit()
-        crashed = crashed_copy(tmp_path / "data", tmp_path / "crashed")
-    assert snapshot_version(crashed) is None
+        copy = crashed_copy(tmp_path / "data", tmp_path / "crashed")
+    assert snapshot_version(copy) is None
+    return copy
+
+
+async def test_start_after_a_crash_takes_the_snapshot(crashed: Path) -> None:
     async with running(crashed):
         await async_wait_until(lambda: list(crashed.glob("member/snap/0*.snap")))
+    assert snapshot_version(crashed) == OLDER
+
+
+async def test_offline_migration_after_a_crash_takes_the_snapshot(crashed: Path) -> None:
+    prepare_for_stock(crashed, crashed / "member/wal", None, force=False, log=NO_LOG)
     assert snapshot_version(crashed) == OLDER

@@ -52,7 +52,7 @@ def test_files_of_every_page_size_are_read(tmp_path: Path, page_size: int) -> No
         assert {name: all_rows(file, name) for name in BUCKETS} == BUCKETS
         assert file.size_bytes == path.stat().st_size
         assert file.meta.page_size == page_size
-        assert file.kind == "bbolt"
+        assert isinstance(file, BoltFile)
         assert file.check() == []
 
 
@@ -110,7 +110,7 @@ def test_several_readers_of_one_file_do_not_disturb_each_other(tmp_path: Path) -
 def test_trailing_sha256_is_ignored(tmp_path: Path) -> None:
     data = bytes(build(BUCKETS, 4096))
     with open_database(write(tmp_path, data + sha256(data).digest())) as file:
-        assert file.kind == "bbolt"
+        assert isinstance(file, BoltFile)
         assert file.size_bytes == len(data)
         assert all_rows(file, b"key") == BUCKETS[b"key"]
 
