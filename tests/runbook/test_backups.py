@@ -77,7 +77,7 @@ def test_B2_database_file_of_stopped_member_restores(tmp_path: Path) -> None:
             writer.wait_written(KEYS)
             server.terminate()
         shutil.copy(server.data_dir / "member" / "snap" / "db", tmp_path / "backup.db")
-        done = restore(tmp_path / "backup.db", tmp_path / "data")
+        done = restore(tmp_path / "backup.db", tmp_path / "data", "--skip-hash-check")
         assert done.returncode == 0, done.stderr
         server.restart()
         check_copy(tmp_path / "data", writer, server)

@@ -124,11 +124,13 @@ async def test_slow_readers_beyond_the_budget_all_get_their_response(member, cli
     expected = await (await begin(REQUESTS[kind])).finish()
     calls = [await begin(REQUESTS[kind]) for _ in range(10)]
     assert reads.held_bytes < BUDGET_BYTES / 2 < len(calls) * len(expected) / 3
+    await member.server.api.defragment()  # they go on in another file
     await delete_all_and_compact(client, physical=False)
-    if kind == "list":
-        await client.maintenance.defragment(member.client_urls[0])
+    freeing = asyncio.ensure_future(member.server.api.defragment())  # it waits for the compaction
     for call in calls:
         assert await call.finish() == expected
+    await freeing
+    assert store.backend.defragmented_rows == KEYS  # the tombstones at the compacted revision
     await async_wait_until(lambda: not (reads.held_bytes or store.pins or store.compactions))
 
 

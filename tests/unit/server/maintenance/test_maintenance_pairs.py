@@ -46,7 +46,7 @@ OPTIONS = {
 }
 OPERATIONS = ("compaction", "defrag", "snapshot", "hash", "leader_snapshot", "nospace")
 WAITING = {
-    "compaction": {"compaction", "nospace"},
+    "compaction": {"compaction", "defrag", "nospace"},
     "defrag": {"compaction", "defrag", "nospace"},
     "snapshot": set(),
     "hash": {"hash"},
