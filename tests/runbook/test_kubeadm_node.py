@@ -23,6 +23,7 @@ from tests.support.ops_cli import DEADLINE_S, DONE, FAILED, KVORUM_ON_NODE, NOT_
 from tests.support.programs import run_program
 from tests.support.runbook.endpoints import at
 from tests.support.runbook.local_upgrade import local_cluster
+from tests.support.storage.old_files import make_old
 
 IMAGE, STOCK_IMAGE = "localhost/kvorum/etcd:3.6.16-0", "registry.k8s.io/etcd:3.6.5-0"
 UID, KEY = "6d1c6a1e", "/registry/configmaps/kube-system/kubeadm-config"
@@ -140,11 +141,13 @@ def test_pod_without_kubeadm_needs_no_kubectl(node: Node) -> None:
 
 
 @pytest.mark.extended
-def test_stock_image_on_kvorums_data_is_recognized(node: Node) -> None:
+def test_stock_image_on_unconverted_data_is_recognized(node: Node) -> None:
     node.cluster.stop(0)
     timeouts = "--dial-timeout=200ms --command-timeout=300ms"
     assert "stock etcd" not in node.kvorum(f"doctor {timeouts}", FAILED).stderr
     node.set_image(STOCK_IMAGE)
+    assert "stock etcd" not in node.kvorum(f"doctor {timeouts}", FAILED).stderr
+    make_old(node.cluster.members[0].data_dir / "member/snap/db")
     for command in ("doctor", "migrate --local"):
         assert f"back to {IMAGE}," in node.kvorum(f"{command} {timeouts}", FAILED).stderr
 
