@@ -20,7 +20,9 @@ WITH_ALIASES = RELEASES[8]
 SETTINGS = """
 --data-dir={data} --listen-peer-urls=http://127.0.0.1:{peer}
 --listen-client-urls=http://127.0.0.1:{port} --advertise-client-urls=http://127.0.0.1:{port}
+--initial-cluster-token=own-{port}
 """
+"""With the default token, another test's member could have the same IDs."""
 FILE = "".join(f"{flag[2:].replace('=', ': ')}\n" for flag in SETTINGS.split())
 OPEN_PEER_PORT = """
 --listen-peer-urls=https://127.0.0.1:{peer} --peer-cert-file={cert} --peer-key-file={key}
