@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
-from kvorum.mvcc.keyvalue import parse
+from kvorum.mvcc.keyvalue import summary_of
 from kvorum.mvcc.revision import PUT_ROW_BYTES, check_row, first_row
 from kvorum.storage.buckets import KEY
 from kvorum.storage.files import DatabaseFile, Row
@@ -33,10 +33,11 @@ class OfflineIndex:
         latest = self._rows
         for row, stored in rows:
             check_row(row)
+            key = summary_of(stored)[0]
             if len(row) == PUT_ROW_BYTES:
-                latest[parse(stored).key] = row
+                latest[key] = row
             else:
-                latest.pop(parse(stored).key, None)
+                latest.pop(key, None)
 
     @property
     def key_count(self) -> int:

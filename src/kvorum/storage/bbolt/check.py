@@ -115,7 +115,7 @@ class _Check:
                 if kind == BRANCH:
                     stack += self._branch(page_id, page, low, high, depth)
                     continue
-                rows = leaf_rows(page_id, page, element_flag)
+                rows = leaf_rows(page_id, page, element_flag, has_values=element_flag != 0)
                 if rows:
                     check_range(page_id, "leaf", rows[0][0], rows[-1][0], low, high)
                     if element_flag:

@@ -17,7 +17,9 @@ Source: docs/facts/disk.md, "bbolt files"; checked against files of 3.4.23 and 3
 
 from __future__ import annotations
 
+from collections.abc import Callable, Iterator
 from dataclasses import dataclass
+from mmap import mmap
 from struct import Struct
 from typing import Final
 from zlib import crc32
@@ -60,6 +62,12 @@ BRANCH_ELEMENT = Struct("<IIQ")
 LEAF_ELEMENT = Struct("<IIII")
 BUCKET_HEADER = Struct("<QQ")
 _META = Struct("<IIIIQQQQQQ")
+
+Numbers = tuple[int, int, int, int]
+"""A page header or a leaf element. Compiled code boxes each number whose type it does not know."""
+read_header: Final[Callable[[bytes | mmap, int], Numbers]] = PAGE_HEADER.unpack_from
+read_element: Final[Callable[[bytes | mmap, int], Numbers]] = LEAF_ELEMENT.unpack_from
+read_elements: Final[Callable[[bytes], Iterator[Numbers]]] = LEAF_ELEMENT.iter_unpack
 
 HEADER_BYTES: Final = 16
 ELEMENT_BYTES: Final = 16

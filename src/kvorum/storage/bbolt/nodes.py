@@ -16,8 +16,8 @@ from kvorum.storage.bbolt.format import (
     ELEMENT_BYTES,
     HEADER_BYTES,
     LEAF,
-    LEAF_ELEMENT,
-    PAGE_HEADER,
+    read_element,
+    read_header,
 )
 from kvorum.storage.bbolt.pages import (
     BadPage,
@@ -142,7 +142,7 @@ def find_value(pages: Pages, root: Node, key: bytes) -> bytes | None:
     if node == NO_PAGE:
         return None
     data, start = pages.window, node * pages.page_size
-    own_id, kind, high, _ = PAGE_HEADER.unpack_from(data, start)
+    own_id, kind, high, _ = read_header(data, start)
     if own_id != node or kind != LEAF:
         raise BadPage(node, "its header has changed since the file was opened")
     start += HEADER_BYTES
@@ -151,15 +151,15 @@ def find_value(pages: Pages, root: Node, key: bytes) -> bytes | None:
         while low < high:
             middle = (low + high) >> 1
             element = start + ELEMENT_BYTES * middle
-            _, pos, key_size, value_size = LEAF_ELEMENT.unpack_from(data, element)
+            _, pos, key_size, value_size = read_element(data, element)
             value_at = element + pos + key_size
             found = data[value_at - key_size : value_at]
+            if found == key:
+                return data[value_at : value_at + value_size]
             if found < key:
                 low = middle + 1
-            elif found > key:
-                high = middle
             else:
-                return data[value_at : value_at + value_size]
+                high = middle
     except struct.error:
         raise BadPage(node, "its elements go beyond the end of the file") from None
     return None
