@@ -442,13 +442,13 @@ def _chosen(
     for found, matched in candidates:
         run += found
         matching += matched
-        grown = sum(_size(key) for key, _ in found)
+        grown = _size(found)
         run_bytes += grown
         held += grown
         yield grown
         if len(run) >= RUN_KEYS or run_bytes >= RUN_BYTES:
             runs.append(_sorted(run, limit, descending=descending))
-            freed = run_bytes - sum(_size(key) for key, _ in runs[-1]) if limit else 0
+            freed = run_bytes - _size(runs[-1]) if limit else 0
             run, run_bytes = [], 0
             held -= freed
             yield -freed
@@ -466,9 +466,10 @@ def _chosen(
     return chosen, matching
 
 
-def _size(key: Any) -> int:
-    """Estimate the memory of a sort key."""
-    return SORTED_KEY_BYTES + (len(key) if isinstance(key, bytes) else 0)
+def _size(run: list[tuple[Any, bytes]]) -> int:
+    """Estimate the memory of a run, whose sort keys are all numbers or all bytes."""
+    has_bytes = run and isinstance(run[0][0], bytes)
+    return SORTED_KEY_BYTES * len(run) + (sum([len(key) for key, _ in run]) if has_bytes else 0)
 
 
 def _sorted(
