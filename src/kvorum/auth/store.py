@@ -273,10 +273,12 @@ class AuthStore:
             raise InvalidAuthMgmtError
         self.role(request.role)
         self._backend.delete(AUTH_ROLES, request.role)
-        for name in self.user_names():
-            user = self.user(name)
-            if request.role in user.roles:
-                user.roles.remove(request.role)
+        # Most users lack the role, and searching a row costs a tenth of parsing it.
+        name = request.role
+        for row in [row for _, row in self._backend.range(AUTH_USERS, b"", None) if name in row]:
+            user = _parsed(User, row)
+            if name in user.roles:
+                user.roles.remove(name)
                 self._put_user(user)
         self._changed()
 

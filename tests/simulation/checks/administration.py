@@ -49,8 +49,11 @@ class _Rows:
     def delete(self, bucket: Bucket, key: bytes) -> None:
         self._buckets[bucket.name].pop(key, None)
 
+    def range(self, bucket: Bucket, start: bytes, end: None) -> list[tuple[bytes, bytes]]:
+        return sorted(row for row in self._buckets[bucket.name].items() if row[0] >= start)
+
     def scan(self, bucket: Bucket) -> Iterator[list[tuple[bytes, bytes]]]:
-        yield sorted(self._buckets[bucket.name].items())
+        yield self.range(bucket, b"", None)
 
 
 def _draw_change(rng: Random, now: Auth) -> tuple[str, Any]:

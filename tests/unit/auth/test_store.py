@@ -251,3 +251,17 @@ def test_corrupt_row_is_reported(store: AuthStore, backend: Backend) -> None:
     backend.put(AUTH_USERS, b"ann", User(name=b"ann").SerializeToString()[:-1])
     with pytest.raises(CorruptionError, match="is not a valid User"):
         store.user(b"ann")
+
+
+def test_deleted_role_is_revoked_only_from_its_users(backend: Backend) -> None:
+    store = AuthStore(backend, has_newer_rules=True)
+    grants = {b"ann": [b"dev", b"devops"], b"bob": [b"devops"], b"dev": [], b"eve": [b"dev"]}
+    for role in (b"dev", b"devops"):
+        store.role_add(requests.AuthRoleAddRequest(name=role))
+    for user, roles in grants.items():
+        backend.commit()  # so only the last user is in the open batch
+        store.user_add(requests.AuthUserAddRequest(name=user))
+        for role in roles:
+            store.user_grant_role(requests.AuthUserGrantRoleRequest(user=user, role=role))
+    store.role_delete(requests.AuthRoleDeleteRequest(role=b"dev"))
+    assert [store.user(user).roles for user in grants] == [[b"devops"], [b"devops"], [], []]
