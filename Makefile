@@ -30,10 +30,10 @@ SEED ?= 1
 JOBS ?= $(shell echo $$((1 + $$(nproc))))
 PROCESS_JOBS ?= $(shell echo $$((1 + 2 * $$(nproc))))
 # COMPILED=1 runs tests and bench-single on the compiled build, without the tests that patch compiled
-# modules. OPTIMIZE=0 builds much faster, and runs slower. COMPILED=archive takes the archive's
-# wheel instead, which needs PY=$(IMAGE_PY).
+# modules. OPTIMIZE=0 builds much faster and runs slower, so its directory is not the benchmarks'.
+# COMPILED=archive takes the archive's wheel instead, which needs PY=$(IMAGE_PY).
 COMPILED ?=
-COMPILED_DIR := build/compiled$(if $(PY),-$(PY))
+COMPILED_DIR := build/compiled$(if $(PY),-$(PY))$(if $(OPTIMIZE),-O$(OPTIMIZE))
 ARCHIVE_DIR := build/compiled-archive
 BUILD := $(if $(COMPILED),$(if $(filter archive,$(COMPILED)),$(ARCHIVE_DIR),$(COMPILED_DIR)))
 ifneq ($(COMPILED),)

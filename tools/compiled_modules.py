@@ -19,6 +19,8 @@ OPTIMIZE = os.environ.get("OPTIMIZE", "2")
 """As in gcc's `-O2`. 0 builds much faster, and is for tests."""
 TRAINING = os.environ.get("PGO_TRAINING") if OPTIMIZE != "0" else None
 """A script to run for gcc's profile-guided optimization, which doubles the build time."""
+LIB, TEMP = (f"build/O{OPTIMIZE}/{name}" for name in ("lib", "temp"))
+"""By level, because setuptools reuses an object file whatever flags it was compiled with."""
 
 
 class CompiledModules(BuildHookInterface[Any]):
@@ -55,7 +57,7 @@ class CompiledModules(BuildHookInterface[Any]):
                 one.extra_compile_args = [*one.extra_compile_args, *flags]
                 one.extra_link_args = [*one.extra_link_args, *flags]
             build = Distribution({"ext_modules": flagged}).get_command_obj("build_ext")
-            build.build_lib, build.build_temp, build.parallel = "build/lib", "build/temp", 2
+            build.build_lib, build.build_temp, build.parallel = LIB, TEMP, 2
             build.force = bool(flags)
             build.ensure_finalized()
             build.run()
@@ -63,10 +65,10 @@ class CompiledModules(BuildHookInterface[Any]):
 
         if TRAINING:
             compile_with("-fprofile-generate")
-            shutil.copytree("src/kvorum", "build/lib/kvorum", dirs_exist_ok=True)
-            environment = os.environ | {"PYTHONPATH": str(Path("build/lib").resolve())}
+            shutil.copytree("src/kvorum", f"{LIB}/kvorum", dirs_exist_ok=True)
+            environment = os.environ | {"PYTHONPATH": str(Path(LIB).resolve())}
             subprocess.run([sys.executable, TRAINING], env=environment, check=True)
-            if not any(Path("build/temp").rglob("__native*.gcda")):
+            if not any(Path(TEMP).rglob("__native*.gcda")):
                 raise RuntimeError(f"{TRAINING} has left no profile")
             # Code that the training does not reach is optimized as without a profile.
             flags = "-fprofile-partial-training", "-fprofile-correction", "-Wno-missing-profile"
