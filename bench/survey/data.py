@@ -17,8 +17,6 @@ APP = prefix(b"/app/")
 KEYS = 50_000
 EVENTS = KEYS + KEYS // 5
 HISTORY = APP | {"start_revision": 1}
-COMMIT_S = 0.3
-"""Three of the intervals at which a member commits its database."""
 
 
 def key(number: int) -> bytes:
@@ -54,8 +52,7 @@ def holding(side: Side, *passes: Iterable[tuple[bytes, bytes]]) -> Endpoint:
     """Return a new member that has committed these keys."""
     member = side.member()
     for pairs in passes:
-        member.fill(pairs)
-    member.HashKV()
+        member.wait_committed(member.fill(pairs))
     return member
 
 

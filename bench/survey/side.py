@@ -21,6 +21,10 @@ from tests.support.waiting import wait_until
 
 from bench.production import new_server
 from bench.survey.calls import TIMEOUT_S, Calls
+from kvorum.errors import CorruptionError
+from kvorum.mvcc.revision import main_of
+from kvorum.storage.bbolt import BoltFile
+from kvorum.storage.buckets import KEY
 
 QUICK_ELECTION = "--election-timeout=500"
 """It only shortens the wait for a new stock member."""
@@ -75,6 +79,17 @@ class Endpoint(Calls):
         )
         server.wait_ready()  # reports an exit
         return self
+
+    def wait_committed(self, revision: int) -> None:
+        """Wait until the database file has a revision, without a request that would cost CPU."""
+
+        def has_revision() -> bool:
+            path = self.server.data_dir / "member/snap/db"
+            with suppress(CorruptionError), BoltFile.open(path, lock=False) as file:  # it changes
+                return (row := file.last(KEY.name)) is not None and main_of(row[0]) >= revision
+            return False
+
+        wait_until(has_revision, f"revision {revision} is not committed", interval_s=0.02)
 
     def save(self, path: Path) -> Path:
         with path.open("wb") as file:

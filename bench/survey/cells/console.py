@@ -5,6 +5,7 @@ import subprocess
 from contextlib import contextmanager
 
 from tests.support.console.running import Console
+from tests.support.ops.backup.large_store import fill_store
 
 from bench.survey.cell import growth, growth_table
 from bench.survey.data import holding
@@ -33,9 +34,9 @@ VIEWS = {
 
 
 @contextmanager
-def timed_console(side, member):
+def timed_console(side, member, *more):
     """Yield a new console, which has cached nothing, and count its CPU time meanwhile."""
-    flags = "--listen=127.0.0.1:0", "--allow-writes", member.flag
+    flags = "--listen=127.0.0.1:0", "--allow-writes", member.flag, *more
     with side.start("kvorum", "console", *flags, stdout=subprocess.PIPE) as process:
         line = process.stdout.readline()
         assert line, "the console did not start"
@@ -94,3 +95,11 @@ def write(side, count):
         guard = {name: preview[name] for name in ("revision", "digest")}
         console.call("delete", prefix="/wide/", **guard)
         return member.count(b"/wide/") == 0
+
+
+@growth("console/backups", "a store of N backups with 10 segments each", size=30)
+def backups(side, count):
+    member, store = shaped(side.stock, SIZE).member, side.new_folder()
+    fill_store(store, count, 10, f"{member.Status().header.cluster_id:x}")
+    with timed_console(side, member, f"--store={store}") as console:
+        return console.call("backups", coverage=True, recent=True)

@@ -61,5 +61,5 @@ def pages(member, count):
 def on_new_member(work, side, count):
     with side.member() as member, side.cpu(member):
         answer = work(member, count)
-        member.HashKV()  # or only the large input would pay for a commit
+        member.wait_committed(member.revision())  # or only the large input would pay for it
     return answer

@@ -1,12 +1,9 @@
 """Ranges, transactions, puts and deletes."""
 
-import time
-
 from bench.survey.calls import put_op
 from bench.survey.cell import cell, table
 from bench.survey.data import (
     APP,
-    COMMIT_S,
     KEYS,
     binary,
     digest,
@@ -106,5 +103,5 @@ def large_puts(side):
 def large_delete(side):
     with holding(side, texts(20_000)) as member, side.cpu(member):
         response = member.DeleteRange(**APP, prev_kv=True)
-        time.sleep(COMMIT_S)
+        member.wait_committed(response.header.revision)
     return digest_response(response)

@@ -1,12 +1,11 @@
 """Leases, and the locks and elections that are built on them."""
 
-import time
 from functools import cache
 from queue import SimpleQueue
 
 from bench.survey.calls import TIMEOUT_S
 from bench.survey.cell import cell
-from bench.survey.data import APP, COMMIT_S, digest, digest_events, key, names, shared
+from bench.survey.data import APP, digest, digest_events, key, names, shared
 
 
 def grant(member, ids, ttl_s=3600):
@@ -17,8 +16,7 @@ def with_leases(side, count):
     """Return a new member whose first lease has 20,000 keys."""
     member = side.member()
     grant(member, range(1, count + 1))
-    member.fill(names(20_000), lease=1)
-    member.HashKV()
+    member.wait_committed(member.fill(names(20_000), lease=1))
     return member
 
 
@@ -43,8 +41,7 @@ def list_leases(side):
 def revoke(side):
     with with_leases(side, 1) as member:
         with side.cpu(member):
-            member.LeaseRevoke(ID=1)
-            time.sleep(COMMIT_S)
+            member.wait_committed(member.LeaseRevoke(ID=1).header.revision)
         return member.HashKV().hash
 
 

@@ -5,7 +5,7 @@ from functools import cache
 
 from tests.support.servers import free_port
 
-from bench.survey.cell import growth, growth_table
+from bench.survey.cell import growth, growth_table, table
 from bench.survey.data import holding
 from bench.survey.shapes import SIZE, pairs
 from bench.survey.side import QUICK_ELECTION
@@ -100,3 +100,14 @@ def pki(lines, side, count):
 def deploy(file, side, count):
     members = (f"m{number}=192.0.2.{number + 1}" for number in range(count))
     return side.run("kvorum", "deploy", file, *members, "--name=m0")
+
+
+@table(
+    {
+        "kvorum/version": ("stock: etcdctl version", ["version"]),
+        "kvorum/completion": ("stock: etcdctl completion", ["completion", "bash"]),
+    },
+    kind="nearest",
+)
+def without_cluster(words, side):
+    return bool(side.run("etcdctl" if side.is_stock else "kvorum", *words))

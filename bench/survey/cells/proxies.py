@@ -1,6 +1,8 @@
 """The gRPC proxy and the TCP gateway, each in front of a stock member."""
 
-import time
+from contextlib import contextmanager
+
+from tests.support.waiting import wait_until
 
 from bench.survey.calls import prefix, put_op
 from bench.survey.cell import cell
@@ -18,8 +20,16 @@ from bench.survey.data import (
     text,
 )
 
-UPSTREAM_WATCH_S = 0.5
-"""Stock's proxy confirms a watch before it has created its own."""
+WATCHERS = "etcd_debugging_mvcc_watcher_total"
+
+
+@contextmanager
+def watching(proxy, member, *watches):
+    """Wait for the member's watch too: stock's proxy confirms one before it has created its own."""
+    before = member.server.metric(WATCHERS)
+    with proxy.watch(*watches) as take:
+        wait_until(lambda: member.server.metric(WATCHERS) > before, "the proxy does not watch")
+        yield take
 
 
 def single_gets(proxy):
@@ -61,13 +71,15 @@ def namespace(side):
 
 @cell("proxy/watch-fan-out", "50 puts to 200 coalesced watches", rounds=1)
 def fan_out(side):
-    member = shared(side.stock)
-    with side.proxy("grpc-proxy", member) as proxy, proxy.watch(*[prefix(b"/fan/")] * 200) as take:
-        time.sleep(UPSTREAM_WATCH_S)
-        with side.cpu(proxy):
-            for n in range(50):
-                member.Put(key=b"/fan/k", value=text(n))
-                events = take(200 * (n + 1))
+    with (
+        side.stock.member() as member,
+        side.proxy("grpc-proxy", member) as proxy,
+        watching(proxy, member, *[prefix(b"/fan/")] * 200) as take,
+        side.cpu(proxy),
+    ):
+        for n in range(50):
+            member.Put(key=b"/fan/k", value=text(n))
+            events = take(200 * (n + 1))
     return digest_events(events)
 
 
@@ -76,12 +88,11 @@ def large_delete(side):
     with (
         holding(side.stock, names(30_000, key_bytes=70)) as member,
         side.proxy("grpc-proxy", member) as proxy,
-        proxy.watch(APP) as take,
+        watching(proxy, member, APP) as take,
+        side.cpu(proxy, member),
     ):
-        time.sleep(UPSTREAM_WATCH_S)
-        with side.cpu(proxy, member):
-            member.DeleteRange(**APP)
-            events = take(30_000)
+        member.DeleteRange(**APP)
+        events = take(30_000)
     return digest_events(events)
 
 
