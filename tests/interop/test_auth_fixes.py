@@ -140,7 +140,11 @@ def left_behind(cluster: Cluster, index: int, leader_index: int, leader: Target)
 
     def is_compacted() -> bool:
         assert leader.answer(put(b"filler"), root) == "ok"
-        indexes = re.findall(r'"compact-index":(\d+)', cluster.members[leader_index].log_text())
+        log = cluster.members[leader_index].log_text()
+        # A leader that was still probing sends a snapshot into the cut, and retains its log for it.
+        if re.findall(r'(\w+) database snapshot"', log)[-1:] == ["sending"]:
+            cluster.network.reset_all()
+        indexes = re.findall(r'"compact-index":(\d+)', log)
         return any(int(text) > cast("int", changed_at) for text in indexes)
 
     wait_until(is_compacted, "the Raft log is not compacted", interval_s=0.01)

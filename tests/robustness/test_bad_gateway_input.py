@@ -16,9 +16,10 @@ from collections.abc import Iterator
 import pytest
 
 from tests.robustness.test_bad_input import everything
-from tests.robustness.test_crowds import open_file_limit, open_files, settled_files, wait_for_files
+from tests.robustness.test_crowds import accepted_ports, open_file_limit, open_files, wait_for_files
 from tests.support.calls import Calls
 from tests.support.servers import Server, start_server, under_test_is_stock
+from tests.support.waiting import wait_until
 
 ANSWER_S = 20.0
 KEY = "a2V5"
@@ -144,12 +145,13 @@ def test_gateway_watches_use_bounded_memory_and_are_released(server: Server) -> 
         contextlib.ExitStack() as opened,
         start_server() as fresh,
     ):
-        before, files = fresh.memory_bytes(), settled_files(fresh)
+        before, files, ports = fresh.memory_bytes(), open_files(fresh), set()
         for n in range(WATCHES):
             client = socket.create_connection(("127.0.0.1", fresh.client_port))
             opened.enter_context(client)
             client.sendall((begun, chunked, chunked[:-2])[n % 3])
-        wait_for_files(fresh, at_least=files + WATCHES)
+            ports.add(client.getsockname()[1])
+        wait_until(lambda: ports <= accepted_ports(fresh), "not all clients were accepted")
         assert ask(fresh, "POST", RANGE, json.dumps({"key": KEY}).encode())[0] == 200
         used = fresh.memory_bytes() - before
         assert used < WATCHES * BYTES_PER_WATCH, f"{used // WATCHES} bytes for each"

@@ -5,7 +5,6 @@ from __future__ import annotations
 import contextlib
 import resource
 import socket
-import time
 from collections.abc import Iterator
 from pathlib import Path
 
@@ -69,13 +68,14 @@ def check_served(server: Server, key: bytes) -> None:
         assert calls.get(key).kvs[0].mod_revision == revision
 
 
-def settled_files(server: Server) -> int:
-    """Files that it has open once the connection is closed that asked whether it is ready."""
-    counts = [-1]
-    while open_files(server) != counts[-1] or len(counts) < 5:
-        counts.append(open_files(server))
-        time.sleep(0.05)
-    return counts[-1]
+def accepted_ports(server: Server) -> set[int]:
+    """The ports of the clients that it has accepted. One in the backlog has no inode yet."""
+    rows = map(str.split, Path("/proc/net/tcp").read_text().splitlines()[1:])
+    return {
+        int(row[2].partition(":")[2], 16)
+        for row in rows
+        if row[1].endswith(f":{server.client_port:04X}") and row[9] != "0"
+    }
 
 
 def wait_for_files(server: Server, at_least: int = 0, at_most: int = 1 << 30) -> None:

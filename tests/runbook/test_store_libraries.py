@@ -65,7 +65,8 @@ def test_errors_are_one_line_and_leave_no_azure_client_behind(server):
 
 
 def test_stalled_upload_holds_few_parts_and_times_out(server, monkeypatch):
-    monkeypatch.setattr(remote, "_deadline_s", lambda _: 2)
+    for deadline in ("_deadline_s", "last_step_s"):  # gcsfs has the last step's for every chunk
+        monkeypatch.setattr(remote, deadline, lambda _: 2)
     server.is_reading.clear()
     with pytest.raises(StoreError, match=r"timed out|timeout"):
         put_bytes(open_store(f"{server.dialect}://backups"), "a/large", large_content(server))
