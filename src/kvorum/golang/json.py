@@ -14,6 +14,7 @@ import re
 from binascii import b2a_base64
 from collections.abc import Callable, Iterable, Mapping
 from functools import cache, partial
+from operator import attrgetter
 from typing import Any
 
 from google.protobuf.message import Message
@@ -73,13 +74,19 @@ def _encode_list(encode_item: Callable[[Any], str], items: Iterable[Any]) -> str
 
 def _encode_message(message: Message) -> str:
     members = []
-    for field, value in message.ListFields():
-        before, encode_value, after = _layout(field)
-        members.append(f"{before}{encode_value(value)}{after}")
+    for name, has_presence, before, encode_value, after in _layouts(message.DESCRIPTOR):
+        value = getattr(message, name)
+        if message.HasField(name) if has_presence else value:
+            members.append(f"{before}{encode_value(value)}{after}")
     return f"{{{','.join(members)}}}"
 
 
 @cache
+def _layouts(descriptor: Any) -> list[tuple[str, bool, str, Callable[[Any], str], str]]:
+    fields = sorted(descriptor.fields, key=attrgetter("number"))
+    return [(field.name, field.has_presence, *_layout(field)) for field in fields]
+
+
 def _layout(field: Any) -> tuple[str, Callable[[Any], str], str]:
     """Return the text before a field's value, the value's encoder, and the text after it."""
     encoders: dict[int, Callable[[Any], str]] = {

@@ -51,7 +51,7 @@ class FieldsDisplay(Display):
         """Print the lines. With `of_lease`, "ID" is a lease ID, which stock zero-pads in hex."""
         if self.hex_ids:
             lines = [_in_hex(line, of_lease=of_lease) for line in lines]
-        write_text("".join(f"{line}\n" for line in lines))
+        write_text("\n".join([*lines, ""]))
 
     def get(self, response: RangeResponse, *, value_only: bool = False) -> None:
         self._print(_get(response))

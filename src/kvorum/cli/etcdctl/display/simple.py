@@ -43,6 +43,8 @@ from kvorum.proto.rpc_pb2 import (
     WatchResponse,
 )
 
+_TYPE_LINES = {number: f"{name}\n".encode() for name, number in Event.EventType.items()}
+
 
 class SimpleDisplay(PlainDisplay, Display):
     r"""Prints keys and values one per line, raw or (with `is_hex`) as `\x61`."""
@@ -60,10 +62,11 @@ class SimpleDisplay(PlainDisplay, Display):
                     self.delete(part.response_delete_range)
 
     def watch(self, response: WatchResponse, *, refused: bool = False) -> None:
+        parts: list[bytes] = []
         for event in response.events:
             previous = self._kv(event.prev_kv) if event.HasField("prev_kv") else b""
-            kind = Event.EventType.Name(event.type).encode()
-            write(kind + b"\n" + previous + self._kv(event.kv))
+            parts += (_TYPE_LINES[event.type], previous, self._kv(event.kv))
+        write(b"".join(parts))
 
     def grant(self, response: LeaseGrantResponse) -> None:
         write_text(f"lease {response.ID:016x} granted with TTL({response.TTL}s)\n")
