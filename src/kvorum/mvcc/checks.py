@@ -194,21 +194,25 @@ def _changes_of(operations: Sequence[RequestOp]) -> tuple[set[bytes], IntervalSe
     against the deletes of a later sibling.
     """
     deleted = IntervalSet()
-    for operation in operations:
-        if operation.HasField("request_delete_range"):
+    keys: list[bytes] = []
+    nested: list[TxnRequest] = []
+    for operation in operations[:]:
+        kind = operation.WhichOneof("request")
+        if kind == "request_put":
+            keys.append(operation.request_put.key)
+        elif kind == "request_txn":
+            nested.append(operation.request_txn)
+        elif kind == "request_delete_range":
             deletion = operation.request_delete_range
             if deletion.range_end != _FROM_KEY:
                 deleted.add(deletion.key, deletion.range_end or deletion.key + b"\0")
     put: set[bytes] = set()
-    for operation in operations:
-        if operation.HasField("request_txn"):
-            _add_nested(operation.request_txn, put, deleted)
-    for operation in operations:
-        if operation.HasField("request_put"):
-            key = operation.request_put.key
-            if key in put or key in deleted:
-                raise DuplicateKeyError
-            put.add(key)
+    for request in nested:
+        _add_nested(request, put, deleted)
+    for key in keys:
+        if key in put or key in deleted:
+            raise DuplicateKeyError
+        put.add(key)
     return put, deleted
 
 

@@ -25,7 +25,6 @@ from typing import Any, Final
 
 from kvorum.errors import CompactedError, WireError
 from kvorum.mvcc.compares import holds_for_none, predicate
-from kvorum.mvcc.keyvalue import parse
 from kvorum.mvcc.record import first_known, is_alive
 from kvorum.mvcc.record_sort import fields_of, select_records
 from kvorum.mvcc.requests import (
@@ -35,6 +34,7 @@ from kvorum.mvcc.requests import (
     check_range_in,
     encoded_kvs,
     matches,
+    parse_all,
     range_bound,
     range_tail,
     response_head,
@@ -212,7 +212,7 @@ def _holds(store: Store, compare: Compare, revision: int) -> Generator[int, None
     holds_for, has_keys = predicate(compare), False
     rows = scan_rows(store, compare.key, range_bound(compare.range_end), revision, 0)
     for _, values in scan_values(store, rows):
-        if not all(map(holds_for, map(parse, values))):
+        if not all(map(holds_for, parse_all(values).kvs)):
             return False
         has_keys = has_keys or bool(values)
         yield 0
@@ -384,7 +384,7 @@ def _records_at(
             changed[row] = len(records)
             records.append(row)
     for rows, values in scan_values(store, [list(changed)] if changed else []):
-        for row, kv in zip(rows, map(parse, values), strict=True):
+        for row, kv in zip(rows, parse_all(values).kvs, strict=True):
             records[changed[row]] = first_known(row, kv.create_revision, kv.version)
         yield []
     return records
@@ -411,7 +411,7 @@ def _by_values(
     for rows, values in scan_values(store, lists):
         found = [
             (kv.key if target == SORT_BY_KEY else sort_key(kv, target), row)
-            for row, kv in zip(rows, map(parse, values), strict=True)
+            for row, kv in zip(rows, parse_all(values).kvs, strict=True)
             if not selected.filtered or matches(kv, request)
         ]
         yield found, len(found)

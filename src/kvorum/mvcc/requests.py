@@ -12,8 +12,9 @@ sub-headers as in stock 3.5.1 and 3.4.23 (`tests/interop/test_stock_hash.py` com
 
 from __future__ import annotations
 
-from collections.abc import Iterable
 from typing import Any, Final, NamedTuple
+
+from google.protobuf.message import DecodeError
 
 from kvorum.errors import (
     AnswerTooLargeError,
@@ -32,7 +33,13 @@ from kvorum.mvcc.store import Store
 from kvorum.mvcc.work import INLINE_WORK_MAX, value_work
 from kvorum.mvcc.write import WriteTxn
 from kvorum.proto.kv_pb2 import KeyValue
-from kvorum.proto.rpc_pb2 import CompactionRequest, DeleteRangeRequest, PutRequest, RangeRequest
+from kvorum.proto.rpc_pb2 import (
+    CompactionRequest,
+    DeleteRangeRequest,
+    PutRequest,
+    RangeRequest,
+    RangeResponse,
+)
 from kvorum.proto.wire import varint
 from kvorum.storage.buckets import KEY
 
@@ -263,14 +270,29 @@ def _rows_inline(
     return None
 
 
-def encoded_kvs(values: list[bytes], *, keys_only: bool) -> Iterable[bytes]:
+def encoded_kvs(values: list[bytes], *, keys_only: bool) -> list[bytes]:
     """Encode stored values as the field `kvs` of a response, in parts."""
     if keys_only:
-        values = [without_value(stored) for stored in values]
+        response = parse_all(values)
+        for kv in response.kvs[:]:
+            kv.ClearField("value")
+        return [response.SerializeToString()]
     chunks = [b""] * (2 * len(values))
     chunks[::2] = map(_KVS.__getitem__, map(len, values))
     chunks[1::2] = values
     return chunks
+
+
+def parse_all(values: list[bytes]) -> RangeResponse:
+    """Parse stored values into `kvs`. One message takes half the time of one for each.
+
+    Raises:
+        CorruptionError: one is not a KeyValue.
+    """
+    try:
+        return RangeResponse.FromString(b"".join(encoded_kvs(values, keys_only=False)))
+    except DecodeError:
+        return RangeResponse(kvs=map(parse, values))  # its error shows the row
 
 
 def range_tail(count: int, *, more: bool) -> bytes:

@@ -4,8 +4,9 @@ from __future__ import annotations
 
 import pytest
 
-from kvorum.errors import KeyNotFoundError, LeaseNotFoundError
+from kvorum.errors import CorruptionError, KeyNotFoundError, LeaseNotFoundError
 from kvorum.mvcc import requests
+from kvorum.proto.kv_pb2 import KeyValue
 from kvorum.proto.rpc_pb2 import (
     CompactionRequest,
     DeleteRangeRequest,
@@ -52,6 +53,14 @@ def test_put_to_unknown_lease_is_rejected_before_anything_else(client: Client) -
     with pytest.raises(LeaseNotFoundError):
         client.put(b"a", lease=-1)
     assert client.store.revision == 1
+
+
+def test_row_that_is_no_key_value_is_shown_among_many(client: Client) -> None:
+    client.put(b"a", b"1")
+    stored = client.get(b"a").SerializeToString()
+    assert requests.parse_all([stored, b""]).kvs[:] == [client.get(b"a"), KeyValue()]
+    with pytest.raises(CorruptionError, match="not a KeyValue; it starts with 0a05ff"):
+        requests.encoded_kvs([stored, b"\x0a\x05\xff", stored], keys_only=True)
 
 
 def fill(client: Client) -> None:
