@@ -35,7 +35,7 @@ from kvorum.mvcc.store import Store
 from kvorum.mvcc.write import put_fast
 from kvorum.proto.ranges import prefix_end
 from kvorum.proto.rpc_pb2 import RangeRequest
-from kvorum.storage import Backend
+from kvorum.storage.backend import Backend
 
 PREFIX = b"bench/"
 KEY_BYTES = 16  # as the load generator makes them

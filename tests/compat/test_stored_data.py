@@ -23,7 +23,7 @@ from kvorum.client import Client, from_key_range, op_put, prefix_range
 from kvorum.datadir.conversion import convert_old_data
 from kvorum.logs.logger import NO_LOG
 from kvorum.proto.auth_pb2 import Permission
-from kvorum.storage import Backend
+from kvorum.storage.backend import Backend
 from kvorum.storage.lmdb import is_lmdb
 from tests.support.cluster import Cluster, start_cluster
 from tests.support.kill_points import killed_copies

@@ -39,7 +39,7 @@ from kvorum.proto.rpc_pb2 import (
     TxnRequest,
 )
 from kvorum.proto.wire import read_varint
-from kvorum.storage import Backend
+from kvorum.storage.backend import Backend
 from kvorum.storage.buckets import BUCKETS, KEY
 from tests.support.interop.backups import rows_of
 from tests.support.mvcc.duplicates import DUPLICATES, NO_DUPLICATES

@@ -7,7 +7,7 @@ from collections.abc import Callable
 from kvorum.mvcc.compaction import STEP_ROWS
 from kvorum.mvcc.keyvalue import key_of
 from kvorum.proto.rpc_pb2 import CompactionRequest, DeleteRangeRequest, HashKVRequest, TxnRequest
-from kvorum.storage import Backend
+from kvorum.storage.backend import Backend
 from kvorum.storage.buckets import KEY
 from tests.support.calls import Calls
 from tests.support.cluster import Cluster, start_cluster

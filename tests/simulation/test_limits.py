@@ -7,7 +7,7 @@ from pathlib import Path
 
 from kvorum.mvcc import restore
 from kvorum.mvcc.watch.interfaces import WatchLimits
-from kvorum.storage import Backend
+from kvorum.storage.backend import Backend
 from tests.simulation import limits
 from tests.simulation.world import meter
 from tests.simulation.world.seams import Patches

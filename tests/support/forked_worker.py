@@ -4,7 +4,7 @@ import importlib
 import runpy
 import sys
 
-for name in ("defrag", "hash", "snapshot"):
+for name in ("defrag", "snapshot"):
     importlib.import_module(f"kvorum.server.workers.{name}")
 
 

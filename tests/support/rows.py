@@ -1,8 +1,10 @@
 """Reference forms of backend rows, reads and hashes, which the product computes in other ways."""
 
-from kvorum.mvcc.hashing import hash_buckets
+from types import SimpleNamespace
+
+from kvorum.mvcc.hashing import hash_database
 from kvorum.mvcc.requests import range_at
-from kvorum.storage.buckets import BUCKETS, META
+from kvorum.storage.buckets import BUCKETS
 
 
 def revision_key(main, sub):
@@ -21,8 +23,6 @@ def tombstone_key(main, sub):
 def hash_all(backend, ignored_meta):
     """Maintenance.Hash of an open backend, uncommitted rows included."""
 
-    def chunks(bucket):
-        for rows in backend.scan(bucket):
-            yield [row for row in rows if bucket is not META or row[0] not in ignored_meta]
-
-    return hash_buckets((bucket, chunks(bucket)) for bucket in BUCKETS)
+    buckets = {bucket.name: bucket for bucket in BUCKETS}
+    database = SimpleNamespace(rows=lambda name: backend.scan(buckets[name]))
+    return [*hash_database(database, ignored_meta)][-1]

@@ -9,7 +9,7 @@ import pytest
 
 from kvorum.datadir import restore
 from kvorum.server import bootstrap
-from kvorum.storage import Backend
+from kvorum.storage.backend import Backend
 from kvorum.wal import Wal
 from tests.support import forked_worker
 from tests.support.dns import Zone

@@ -17,7 +17,7 @@ from typing import Final, final
 
 from kvorum.golang import json as gojson
 from kvorum.pinned import FilesLostError
-from kvorum.storage import Backend
+from kvorum.storage.backend import Backend
 from kvorum.storage.logout_file import (
     EVERYONE,
     NAME,

@@ -62,7 +62,7 @@ if TYPE_CHECKING:
         AuthUserGrantRoleRequest,
         AuthUserRevokeRoleRequest,
     )
-    from kvorum.storage import Backend
+    from kvorum.storage.backend import Backend
 
 _Row = TypeVar("_Row", User, Role)
 

@@ -35,7 +35,7 @@ _FIRST, _LAST = b"", b"\xff"  # member keys are hex digits
 
 
 class Rows(Protocol):
-    """The read methods of `kvorum.storage.Backend` that this module needs."""
+    """The read methods of `storage.backend.Backend` that this module needs."""
 
     def get(self, bucket: Bucket, key: bytes, /) -> bytes | None: ...
     def range(

@@ -19,7 +19,7 @@ from kvorum.proto.raft_auth_pb2 import (
     AuthUserDeleteRequest,
     AuthUserGrantRoleRequest,
 )
-from kvorum.storage import Backend
+from kvorum.storage.backend import Backend
 from kvorum.storage.buckets import KEY, META, SCHEDULED_COMPACT_REV
 
 

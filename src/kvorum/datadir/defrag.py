@@ -20,7 +20,7 @@ from kvorum.durable import fsync_directory
 from kvorum.golang.text import format_size
 from kvorum.logs.logger import NO_LOG, Logger
 from kvorum.pinned import replace_own
-from kvorum.storage import Backend
+from kvorum.storage.backend import Backend
 from kvorum.storage.bbolt import BoltFile
 from kvorum.storage.bbolt.engine import Engine
 from kvorum.storage.bulk import check_disk_space, copy_database

@@ -15,7 +15,7 @@ from kvorum.datadir.stored_state import encode_conf_state
 from kvorum.errors import ConfigError
 from kvorum.mvcc.revision import check_row, main_of, row_key
 from kvorum.proto.raftpb import ConfState
-from kvorum.storage import Backend
+from kvorum.storage.backend import Backend
 from kvorum.storage.buckets import (
     CONF_STATE,
     CONSISTENT_INDEX,

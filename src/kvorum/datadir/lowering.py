@@ -41,7 +41,7 @@ from kvorum.logs.logger import Logger
 from kvorum.proto.etcdserver_pb2 import Metadata
 from kvorum.proto.raftpb import HardState, Snapshot, SnapshotMetadata
 from kvorum.proto.versions import NEWEST_STOCK, OLDEST_STOCK, Version, parse_version
-from kvorum.storage import Backend
+from kvorum.storage.backend import Backend
 from kvorum.storage.buckets import (
     CLUSTER,
     CLUSTER_VERSION,

@@ -27,7 +27,7 @@ from kvorum.datadir.wal_version import V3_5, V3_6, min_etcd_version
 from kvorum.errors import ConfigError
 from kvorum.logs.logger import Logger
 from kvorum.proto.versions import NEWEST_STOCK, Version, parse_version
-from kvorum.storage import Backend
+from kvorum.storage.backend import Backend
 from kvorum.storage.buckets import CLUSTER, CLUSTER_VERSION, DOWNGRADE, META, STORAGE_VERSION
 from kvorum.storage.files import Progress
 from kvorum.wal import SnapshotFiles, WalSnapshot, lock_newest, read_wal

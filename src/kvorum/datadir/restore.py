@@ -32,7 +32,7 @@ from kvorum.mvcc.revision import main_of
 from kvorum.proto.etcdserver_pb2 import Metadata
 from kvorum.proto.raftpb import ConfState, HardState, Snapshot, SnapshotMetadata
 from kvorum.resolving import resolve
-from kvorum.storage import Backend
+from kvorum.storage.backend import Backend
 from kvorum.storage.bulk import (
     COPY_SIZE_FACTOR,
     check_buckets,

@@ -5,7 +5,6 @@ Source: etcdutl 3.5.1 and 3.6; docs/facts/disk.md, "Snapshot status" and "Hashes
 
 from __future__ import annotations
 
-from collections.abc import Iterator
 from dataclasses import dataclass
 from itertools import chain
 from pathlib import Path
@@ -18,7 +17,7 @@ from kvorum.datadir.sha import ChecksumVerifier
 from kvorum.errors import ConfigError, CorruptionError
 from kvorum.mvcc.revision import main_of
 from kvorum.storage.buckets import KEY, META, STORAGE_VERSION
-from kvorum.storage.files import DatabaseFile, Progress, Row
+from kvorum.storage.files import DatabaseFile, Progress
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -75,16 +74,21 @@ def snapshot_status(path: Path, *, progress: Progress | None = None) -> Snapshot
 
 
 def _summed(database: DatabaseFile, progress: Progress | None) -> SnapshotStatus:
-    crc, rows_count = 0, 0
-    in_keys, index = False, OfflineIndex()
-    for name, rows in _all_rows(database, progress):
-        if name is not None:
-            crc = int(google_crc32c.extend(crc, name))
-            in_keys = name == KEY.name
-        elif in_keys:
-            index.add(rows)
-        crc = int(google_crc32c.extend(crc, b"".join(chain.from_iterable(rows))))
-        rows_count += len(rows)
+    crc = rows_count = done_bytes = 0
+    index = OfflineIndex()
+    for name in database.bucket_names():
+        crc = int(google_crc32c.extend(crc, name))
+        for rows in database.rows(name):
+            if name == KEY.name:
+                index.add(rows)
+            data = b"".join(chain.from_iterable(rows))
+            crc = int(google_crc32c.extend(crc, data))
+            rows_count += len(rows)
+            done_bytes += len(data)
+            if progress is not None:
+                progress(min(done_bytes, database.size_bytes), database.size_bytes)
+    if progress is not None:
+        progress(database.size_bytes, database.size_bytes)
     last = database.last(KEY.name)
     version = database.get(META.name, STORAGE_VERSION) or b""
     return SnapshotStatus(
@@ -95,19 +99,3 @@ def _summed(database: DatabaseFile, progress: Progress | None) -> SnapshotStatus
         total_size_bytes=database.size_bytes,
         version=version.decode(errors="replace"),
     )
-
-
-def _all_rows(
-    database: DatabaseFile, progress: Progress | None
-) -> Iterator[tuple[bytes | None, list[Row]]]:
-    """Yield `(bucket name, [])` for each bucket, followed by `(None, rows)` for its batches."""
-    done = 0
-    for bucket in database.bucket_names():
-        yield bucket, []
-        for rows in database.rows(bucket):
-            yield None, rows
-            if progress is not None:
-                done += sum([len(key) + len(value) for key, value in rows])
-                progress(min(done, database.size_bytes), database.size_bytes)
-    if progress is not None:
-        progress(database.size_bytes, database.size_bytes)

@@ -40,7 +40,7 @@ from kvorum.storage.buckets import LEASE, lease_key
 if TYPE_CHECKING:
     from collections.abc import Callable, Sequence
 
-    from kvorum.storage import Backend
+    from kvorum.storage.backend import Backend
 
 TTL_SECONDS: Final = doubling(1.0, 24)
 """Histogram buckets of granted TTLs."""

@@ -10,7 +10,7 @@ Source: docs/facts/disk.md, "Hashes"; checked against live 3.5.1 and 3.4.23 memb
 from __future__ import annotations
 
 from bisect import bisect_left
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Container, Iterator, Sequence
 from itertools import chain
 from typing import TYPE_CHECKING
 
@@ -18,10 +18,11 @@ import google_crc32c
 
 from kvorum.errors import CompactedError, FutureRevisionError
 from kvorum.mvcc.revision import NEVER_COMPACTED, first_row, is_tombstone, main_of
-from kvorum.storage.buckets import KEY, Bucket
+from kvorum.storage.buckets import BUCKETS, KEY, META
 
 if TYPE_CHECKING:
     from kvorum.mvcc.store import Store
+    from kvorum.storage.files import DatabaseFile
 
 HASH_CHUNK_ROWS = 1000
 HASH_CHUNK_BYTES = 512 * 1024
@@ -146,11 +147,13 @@ def covered(
     return [*older, *rows[split:]]
 
 
-def hash_buckets(buckets: Iterable[tuple[Bucket, Iterable[Rows]]]) -> int:
-    """Hash buckets, which must be ordered by name (Maintenance.Hash)."""
+def hash_database(database: DatabaseFile, ignored_meta: Container[bytes]) -> Iterator[int]:
+    """Yield the hash of all buckets so far, a chunk of rows at a time (Maintenance.Hash)."""
     crc = 0
-    for bucket, chunks in buckets:
+    for bucket in BUCKETS:
         crc = int(google_crc32c.extend(crc, bucket.name))
-        for rows in chunks:
-            crc = extended(crc, rows)
-    return crc
+        for rows in database.rows(bucket.name):
+            kept = [row for row in rows if row[0] not in ignored_meta] if bucket is META else rows
+            crc = extended(crc, kept)
+            yield crc
+    yield crc

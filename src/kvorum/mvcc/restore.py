@@ -34,7 +34,7 @@ from kvorum.mvcc.revision import (
 from kvorum.mvcc.row_indexer import RowIndexer
 from kvorum.mvcc.saved_index import MARK_BYTES, UnfitIndexError, read_saved
 from kvorum.mvcc.version_compat import Rules
-from kvorum.storage import Backend
+from kvorum.storage.backend import Backend
 from kvorum.storage.buckets import FINISHED_COMPACT_REV, KEY, META, SCHEDULED_COMPACT_REV
 from kvorum.storage.files import DatabaseFile, Row
 

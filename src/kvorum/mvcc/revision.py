@@ -8,12 +8,12 @@ Source: docs/facts/disk.md, "Revisions".
 
 from __future__ import annotations
 
-import re
 from typing import Final
 
 from kvorum.errors import CorruptionError
 
 TOMBSTONE_MARK: Final = b"t"
+_SEPARATOR: Final = ord("_")
 PUT_ROW_BYTES: Final = 17
 TOMBSTONE_ROW_BYTES: Final = 18
 
@@ -63,22 +63,15 @@ def is_tombstone(row: bytes) -> bool:
     return len(row) == TOMBSTONE_ROW_BYTES
 
 
-# Main revision (a non-negative int64), `_`, sub revision, optionally `t`.
-_ROW = re.compile(rb"[\x00-\x7f].{7}_[\x00-\x7f].{7}t?", re.DOTALL)
-
-
-def is_row(key: bytes) -> bool:
-    """Return whether a key has the form of a row key."""
-    return _ROW.fullmatch(key) is not None
-
-
 def check_row(row: bytes) -> None:
-    """Validate a row key from a file that may be corrupt. Cost: 0.25 µs.
+    """Validate a row key from a file that may be corrupt.
 
     Raises:
         CorruptionError: it is malformed.
     """
-    if not _ROW.fullmatch(row):
+    has_size = len(row) == PUT_ROW_BYTES or row[PUT_ROW_BYTES:] == TOMBSTONE_MARK
+    # Neither revision is negative.
+    if not (has_size and row[0] < 0x80 and row[8] == _SEPARATOR and row[9] < 0x80):
         raise CorruptionError(
             "bucket key",
             None,

@@ -32,7 +32,7 @@ from kvorum.mvcc.revision import PUT_ROW_BYTES, row_key
 from kvorum.mvcc.version_compat import V3_6, Rules
 from kvorum.mvcc.work import value_work
 from kvorum.mvcc.write import WriteTxn
-from kvorum.storage import Backend
+from kvorum.storage.backend import Backend
 from kvorum.storage.buckets import KEY, META, SCHEDULED_COMPACT_REV
 
 FIRST_REVISION = 1

@@ -1,10 +1,5 @@
 """The backend: buckets of rows in a bbolt file, with batched commits.
 
-Start at `Backend`. `buckets` has the bucket names and key encodings.
+Start at `backend`. `buckets` has the bucket names and key encodings. This module imports nothing,
+so that workers and offline commands load only the reader.
 """
-
-from kvorum.storage.backend import Backend
-from kvorum.storage.buckets import Bucket
-from kvorum.storage.committer import CommitFailedError
-
-__all__ = ["Backend", "Bucket", "CommitFailedError"]

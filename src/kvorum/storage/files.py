@@ -17,7 +17,7 @@ from kvorum.storage.lmdb import LmdbFile, is_lmdb
 
 Row = tuple[bytes, bytes]
 Progress = Callable[[int, int], None]
-"""Called with `(bytes done, total bytes)`, at most once every few MiB."""
+"""Called with `(bytes done, total bytes)`, at most once for a chunk of rows."""
 
 _HEAD_BYTES: Final = 64 * 1024
 _LOOKS_LIKE: Final = (
@@ -49,7 +49,7 @@ class DatabaseFile(Protocol):
         ...
 
     def rows(self, bucket: bytes, start: bytes = b"") -> Iterator[list[Row]]:
-        """Yield the rows from `start` in key order, in chunks of a few MiB or one row.
+        """Yield the rows from `start` in key order, in chunks of at most a few MiB or one row.
 
         A missing bucket has no rows.
 

@@ -25,7 +25,7 @@ class SnapshotStream:
 
     Args:
         source: the database.
-        tick: called every few MiB in both passes; it may raise to abort.
+        tick: called for each chunk of rows in both passes; it may raise to abort.
 
     Raises:
         CorruptionError: `source` is corrupt.

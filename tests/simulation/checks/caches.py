@@ -9,7 +9,7 @@ from random import Random
 from typing import TYPE_CHECKING
 
 from kvorum.server.apply.state import State
-from kvorum.storage import Backend
+from kvorum.storage.backend import Backend
 from kvorum.storage.buckets import BUCKETS, CONSISTENT_INDEX, META
 from tests.simulation.checks import divergence, hashes
 from tests.simulation.model.model_auth import WRITE

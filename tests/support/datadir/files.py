@@ -14,7 +14,7 @@ from kvorum.mvcc.version_compat import V3_6
 from kvorum.proto.auth_pb2 import User
 from kvorum.proto.lease_pb2 import Lease
 from kvorum.proto.rpc_pb2 import AlarmMember
-from kvorum.storage import Backend
+from kvorum.storage.backend import Backend
 from kvorum.storage.buckets import (
     ALARM,
     AUTH,

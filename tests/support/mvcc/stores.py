@@ -28,7 +28,7 @@ from kvorum.proto.rpc_pb2 import (
     TxnRequest,
     TxnResponse,
 )
-from kvorum.storage import Backend
+from kvorum.storage.backend import Backend
 from kvorum.storage.buckets import KEY
 from tests.support.mvcc.leases import LeaseBook
 from tests.support.rows import apply_range

@@ -32,7 +32,7 @@ from kvorum.proto.rpc_pb2 import (
     RangeRequest,
     TxnRequest,
 )
-from kvorum.storage import Backend
+from kvorum.storage.backend import Backend
 from tests.support.mvcc.stores import delete_op, put_op, range_op, txn_op
 from tests.support.rounds import rounds
 from tests.support.seeds import seeds

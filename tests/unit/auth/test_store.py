@@ -30,7 +30,7 @@ from kvorum.errors import (
 )
 from kvorum.proto import raft_auth_pb2 as requests
 from kvorum.proto.auth_pb2 import Permission, User
-from kvorum.storage import Backend
+from kvorum.storage.backend import Backend
 from kvorum.storage.buckets import AUTH, AUTH_REVISION, AUTH_ROLES, AUTH_USERS, encode_u64
 from tests.support.seeds import seeds
 

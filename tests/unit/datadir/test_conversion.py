@@ -13,7 +13,8 @@ from kvorum.datadir import conversion
 from kvorum.datadir.conversion import convert_old_data, space_needed
 from kvorum.errors import ConfigError, CorruptionError
 from kvorum.logs.logger import NO_LOG, Event, Level, Logger
-from kvorum.storage import Backend, logout_file
+from kvorum.storage import logout_file
+from kvorum.storage.backend import Backend
 from kvorum.storage.bbolt import BoltFile
 from kvorum.storage.bbolt.format import KEY_BYTES_MAX
 from kvorum.storage.buckets import AUTH_ROLES, CONSISTENT_INDEX, encode_u64

@@ -16,7 +16,7 @@ from kvorum.datadir.defrag import defrag
 from kvorum.datadir.hashkv import file_hash_kv
 from kvorum.datadir.status import snapshot_status
 from kvorum.errors import ConfigError, CorruptionError
-from kvorum.storage import Backend
+from kvorum.storage.backend import Backend
 from kvorum.storage.bbolt import BoltFile
 from kvorum.storage.buckets import KEY
 from tests.support.datadir.files import make_database

@@ -9,7 +9,7 @@ from hypothesis import strategies as st
 from kvorum.datadir.hashkv import FileHash, file_hash_kv
 from kvorum.errors import CompactedError, FutureRevisionError
 from kvorum.mvcc.version_compat import V3_6
-from kvorum.storage import Backend
+from kvorum.storage.backend import Backend
 from tests.support.datadir.files import make_snapshot
 from tests.support.mvcc.leases import LeaseBook
 from tests.support.mvcc.stores import Client

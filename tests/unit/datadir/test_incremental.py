@@ -19,7 +19,7 @@ from kvorum.datadir.incremental import (
 from kvorum.errors import ConfigError, CorruptionError
 from kvorum.mvcc.revision import NEVER_COMPACTED, row_key
 from kvorum.mvcc.version_compat import V3_6
-from kvorum.storage import Backend
+from kvorum.storage.backend import Backend
 from kvorum.storage.buckets import LEASE, lease_key
 from kvorum.storage.files import open_database
 from tests.support.datadir.files import make_snapshot

@@ -20,7 +20,7 @@ from kvorum.errors import ConfigError, CorruptionError
 from kvorum.logs.logger import NO_LOG, Event, Level, Logger
 from kvorum.proto.raftpb import HardState
 from kvorum.proto.versions import Version
-from kvorum.storage import Backend
+from kvorum.storage.backend import Backend
 from kvorum.storage.buckets import (
     CLUSTER,
     CLUSTER_VERSION,

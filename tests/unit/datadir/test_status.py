@@ -12,7 +12,7 @@ import pytest
 from kvorum.datadir.status import IntegrityError, snapshot_status
 from kvorum.errors import ConfigError, CorruptionError
 from kvorum.mvcc.revision import row_key
-from kvorum.storage import Backend
+from kvorum.storage.backend import Backend
 from kvorum.storage.buckets import KEY
 from tests.support.datadir.files import make_snapshot
 from tests.support.rows import hash_all

@@ -12,7 +12,7 @@ from kvorum.datadir.verify import verify_data_dir
 from kvorum.errors import ConfigError
 from kvorum.logs.logger import NO_LOG
 from kvorum.proto.raftpb import Entry, EntryType, HardState
-from kvorum.storage import Backend
+from kvorum.storage.backend import Backend
 from kvorum.storage.buckets import CONSISTENT_INDEX, META, encode_u64
 from kvorum.wal import Wal, WalSnapshot
 from kvorum.wal.segments import open_locked

@@ -103,11 +103,11 @@ async def test_moved_member_uses_only_its_own_files(data: Path, other: Path) -> 
     async with member_at(data, **options) as member:
         server = member.server
         await put_many(server, 5)
-        own_hash = await server.maintenance.hash_database()
+        own_hash = await server.api.hash_database()
         swap(data, other)
         before = stamps(data)
         assert await saved_revision(member, data.with_name("snapshot")) == 6
-        assert await server.maintenance.hash_database() == own_hash
+        assert await server.api.hash_database() == own_hash
         await server.maintenance.defragmenter.defragment()
         await server.maintenance.index_saver._save()
         server.installer._wal._segment_bytes = 1

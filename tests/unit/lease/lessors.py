@@ -9,7 +9,7 @@ from tempfile import TemporaryDirectory
 from typing import Any
 
 from kvorum.lease import Lessor
-from kvorum.storage import Backend
+from kvorum.storage.backend import Backend
 
 MIN_TTL_S = 2
 

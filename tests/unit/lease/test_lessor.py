@@ -15,7 +15,7 @@ from kvorum.errors import (
 from kvorum.lease import Lessor
 from kvorum.mvcc.store import Store
 from kvorum.proto.lease_pb2 import Lease as StoredLease
-from kvorum.storage import Backend
+from kvorum.storage.backend import Backend
 from kvorum.storage.buckets import LEASE, lease_key
 
 from .lessors import MIN_TTL_S, Clock, Harness, harness

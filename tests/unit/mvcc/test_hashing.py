@@ -6,7 +6,7 @@ import google_crc32c
 import pytest
 
 from kvorum.errors import CompactedError, FutureRevisionError
-from kvorum.mvcc.hashing import HASH_CHUNK_ROWS, HashKV, hash_buckets
+from kvorum.mvcc.hashing import HASH_CHUNK_ROWS, HashKV
 from kvorum.mvcc.version_compat import V3_3, V3_4, V3_5, V3_6
 from kvorum.storage.buckets import (
     BUCKETS,
@@ -149,7 +149,3 @@ def test_database_hash_skips_member_local_keys_by_version(client: Client) -> Non
         hash_all(client.backend, frozenset())
     }
     assert len(hashes) == 4
-
-
-def test_database_hash_accepts_any_bucket_source() -> None:
-    assert hash_buckets([(KEY, [[(b"k", b"v")], []]), (META, [])]) == crc(b"keykvmeta")

@@ -16,7 +16,7 @@ from kvorum.mvcc.txn import apply_txn
 from kvorum.mvcc.txn_limits import DryRun
 from kvorum.mvcc.work import INLINE_WORK_MAX
 from kvorum.proto.rpc_pb2 import Compare, RangeRequest, RequestOp, TxnRequest
-from kvorum.storage import Backend
+from kvorum.storage.backend import Backend
 from tests.support.mvcc.stores import Client, delete_op, finished, open_client, put_op, range_op
 from tests.support.rounds import rounds
 from tests.support.rows import apply_range

@@ -20,7 +20,7 @@ from kvorum.mvcc.restore import StoredIndex, build_index, open_index, pack
 from kvorum.mvcc.saved_index import MARK_BYTES, Saving
 from kvorum.mvcc.store import Store
 from kvorum.mvcc.version_compat import V3_3, V3_6, Rules
-from kvorum.storage import Backend
+from kvorum.storage.backend import Backend
 from kvorum.storage.buckets import KEY, META, SCHEDULED_COMPACT_REV
 from tests.support.mvcc.leases import LeaseBook
 from tests.support.mvcc.stores import Client, open_client

@@ -15,7 +15,7 @@ from kvorum.mvcc.range_stream import RangeChunks
 from kvorum.mvcc.requests import range_inline
 from kvorum.mvcc.txn import apply_txn
 from kvorum.proto.rpc_pb2 import Compare, RangeRequest, RequestOp, TxnRequest
-from kvorum.storage import Backend
+from kvorum.storage.backend import Backend
 from tests.support.mvcc.stores import Client, open_client, put_op, range_op
 from tests.support.rounds import rounds
 from tests.support.rows import apply_range

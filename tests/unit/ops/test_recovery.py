@@ -32,7 +32,7 @@ from kvorum.ops.recovery.survivor import Survivor, read_survivors
 from kvorum.proto.raft_internal_pb2 import InternalRaftRequest
 from kvorum.proto.raftpb import Entry
 from kvorum.proto.rpc_pb2 import CompactionRequest, DeleteRangeRequest, PutRequest, StatusResponse
-from kvorum.storage import Backend
+from kvorum.storage.backend import Backend
 from kvorum.storage.buckets import ALARM, KEY
 from kvorum.wal import Wal, valid_snapshot_entries
 from kvorum.wal.segments import list_segments

@@ -10,7 +10,7 @@ from tempfile import TemporaryDirectory
 from kvorum.cluster.member import Member
 from kvorum.cluster.members import Cluster, add_change
 from kvorum.cluster.store import MembershipStore
-from kvorum.storage import Backend
+from kvorum.storage.backend import Backend
 
 
 def url_of(member_id: int) -> str:

@@ -14,7 +14,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, invariant, rule, run_state_machine_as_test
 
-from kvorum.storage import Backend, Bucket, CommitFailedError
+from kvorum.storage.backend import Backend
 from kvorum.storage.batch import Batch
 from kvorum.storage.bbolt import BoltFile
 from kvorum.storage.bbolt.format import STAMP_BYTES_MAX
@@ -25,9 +25,11 @@ from kvorum.storage.buckets import (
     CONSISTENT_INDEX,
     KEY,
     META,
+    Bucket,
     decode_u64,
     encode_u64,
 )
+from kvorum.storage.committer import CommitFailedError
 from tests.support.exhaustion import no_file_above
 from tests.support.rows import revision_key
 from tests.support.waiting import wait_until

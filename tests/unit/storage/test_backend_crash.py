@@ -10,7 +10,7 @@ from random import Random
 
 import pytest
 
-from kvorum.storage import Backend
+from kvorum.storage.backend import Backend
 from kvorum.storage.buckets import CONSISTENT_INDEX, KEY, META, decode_u64, encode_u64
 from tests.support.rows import revision_key
 from tests.support.seeds import SEED

@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 
 from kvorum.errors import ConfigError, CorruptionError
-from kvorum.storage import Backend
+from kvorum.storage.backend import Backend
 from kvorum.storage.bbolt.engine import Engine
 from kvorum.storage.buckets import BUCKETS, KEY
 from kvorum.storage.files import open_database
@@ -21,7 +21,7 @@ from tests.unit.storage.test_backend import open_backend
 DEADLINE_S = 60.0
 PRELUDE = """
 import pathlib, sys
-from kvorum.storage import Backend
+from kvorum.storage.backend import Backend
 from kvorum.storage.buckets import KEY
 path = pathlib.Path(sys.argv[1])
 """

@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 from kvorum.errors import CorruptionError
-from kvorum.storage import Backend
+from kvorum.storage.backend import Backend
 from kvorum.storage.bbolt import BoltFile
 from kvorum.storage.buckets import KEY
 from kvorum.storage.bulk import copy_database, copy_size, is_fresh_copy

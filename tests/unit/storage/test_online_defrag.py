@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from kvorum.storage import Backend
+from kvorum.storage.backend import Backend
 from kvorum.storage.bbolt import BoltFile
 from kvorum.storage.bbolt.engine import Engine
 from kvorum.storage.buckets import AUTH_USERS, BUCKETS, KEY, LEASE, META

@@ -8,7 +8,7 @@ from unittest.mock import Mock
 
 import pytest
 
-from kvorum.storage import Backend
+from kvorum.storage.backend import Backend
 from kvorum.storage.bbolt import BoltFile
 from kvorum.storage.buckets import BUCKETS, KEY
 from kvorum.storage.snapshot_stream import TRAILER_BYTES, SnapshotStream

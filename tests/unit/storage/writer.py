@@ -11,7 +11,7 @@ import sys
 from pathlib import Path
 
 from kvorum.mvcc.revision import row_key
-from kvorum.storage import Backend
+from kvorum.storage.backend import Backend
 from kvorum.storage.buckets import CONSISTENT_INDEX, KEY, META, decode_u64, encode_u64
 
 ROWS_A_COMMIT = 400

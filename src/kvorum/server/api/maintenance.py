@@ -106,7 +106,7 @@ class MaintenanceApi:
         self._log.info("finished defragment")
 
     async def hash_database(self) -> int:
-        return await self._maintenance.hash_database()
+        return await self._maintenance.database_hash.get()
 
     async def hash_kv(self, revision: int) -> tuple[int, int, int]:
         hashed = await self._maintenance.key_hashes.at(revision)

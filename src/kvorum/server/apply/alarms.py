@@ -12,7 +12,7 @@ from __future__ import annotations
 
 from kvorum.proto.alarms import alarm_name
 from kvorum.proto.rpc_pb2 import CORRUPT, NONE, NOSPACE, AlarmMember
-from kvorum.storage import Backend
+from kvorum.storage.backend import Backend
 from kvorum.storage.buckets import ALARM
 
 Alarm = tuple[int, int]

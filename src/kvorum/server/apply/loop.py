@@ -21,8 +21,9 @@ from kvorum.server.metrics.counters import MemberCounters
 from kvorum.server.metrics.slow import SlowRequests
 from kvorum.server.replication.proposals import Proposals
 from kvorum.server.replication.snapshot_trigger import SnapshotTrigger
-from kvorum.storage import Backend, CommitFailedError
+from kvorum.storage.backend import Backend
 from kvorum.storage.buckets import CONF_STATE, CONSISTENT_INDEX, META, TERM
+from kvorum.storage.committer import CommitFailedError
 
 _NORMAL: Final[int] = EntryType.NORMAL
 

@@ -32,8 +32,8 @@ from kvorum.mvcc.store import Store
 from kvorum.pinned import name_files
 from kvorum.server.scheduling.time_budget import Background, next_turn
 from kvorum.shutdown import run_to_completion
-from kvorum.storage import CommitFailedError
 from kvorum.storage.buckets import KEY
+from kvorum.storage.committer import CommitFailedError
 from kvorum.storage.new_database import open_private
 
 ROWS_MIN: Final = 20_000

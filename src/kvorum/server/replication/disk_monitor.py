@@ -26,7 +26,7 @@ from kvorum.logs.logger import Logger
 from kvorum.server.options import ServerOptions
 from kvorum.server.replication.node import Node
 from kvorum.server.replication.read_index import Reads
-from kvorum.storage import Backend
+from kvorum.storage.backend import Backend
 
 WITHDRAW_TIMEOUTS: Final = 5
 TRANSFER_TIMEOUTS: Final = WITHDRAW_TIMEOUTS - 1

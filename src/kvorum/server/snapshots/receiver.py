@@ -34,7 +34,7 @@ from kvorum.proto.raftpb import Snapshot
 from kvorum.server.scheduling.steps import run_steps
 from kvorum.server.scheduling.time_budget import Background
 from kvorum.shutdown import run_to_completion
-from kvorum.storage import Backend
+from kvorum.storage.backend import Backend
 from kvorum.storage.bbolt import BoltFile
 from kvorum.storage.bbolt.engine import Engine
 from kvorum.storage.buckets import (

@@ -25,7 +25,7 @@ from kvorum.logs.logger import Logger
 from kvorum.server.workers.output import WorkerOutput
 from kvorum.server.workers.pool import failure_reason, start_reader, wait_committed
 from kvorum.server.workers.snapshot import HEAD, Format
-from kvorum.storage import Backend
+from kvorum.storage.backend import Backend
 from kvorum.storage.snapshot_stream import TRAILER_BYTES
 
 CLIENTS_MAX: Final = 4

@@ -4,12 +4,14 @@ from __future__ import annotations
 
 import os
 import sys
+from collections.abc import Iterator
 from functools import partial
 from typing import Final
 
-from kvorum.server.workers.worker import read_rows, run_worker
+from kvorum.server.workers.worker import run_worker, watch_input
 from kvorum.storage.bbolt import BoltFile, write_bolt
-from kvorum.storage.buckets import BUCKETS
+from kvorum.storage.bbolt.pages import Row
+from kvorum.storage.buckets import BUCKETS, Bucket
 
 SYNC_BYTES: Final = 32 << 20
 """Gigabytes of dirty pages would stall every fsync on that disk, also the WAL's."""
@@ -20,13 +22,21 @@ def main(arguments: list[str]) -> int:
 
 
 def _copy(source: BoltFile, arguments: list[str]) -> None:
-    buckets = [(bucket.name, partial(read_rows, source, bucket)) for bucket in BUCKETS]
+    buckets = [(bucket.name, partial(_rows, source, bucket)) for bucket in BUCKETS]
     with open(int(arguments[0]), "wb") as file:
         synced_bytes = 0
         for size_bytes in write_bolt(file, buckets, stamp=source.stamp):
             if size_bytes - synced_bytes >= SYNC_BYTES:
                 os.fdatasync(file.fileno())
                 synced_bytes = size_bytes
+
+
+def _rows(source: BoltFile, bucket: Bucket) -> Iterator[list[Row]]:
+    """Yield a bucket's rows, as long as the member wants the result."""
+    check = watch_input()
+    for rows in source.rows(bucket.name):
+        check()
+        yield rows
 
 
 if __name__ == "__main__":

@@ -7,14 +7,12 @@ from __future__ import annotations
 
 import select
 import sys
-from collections.abc import Callable, Iterator
+from collections.abc import Callable
 from pathlib import Path
 
 from kvorum.errors import KvorumError, describe_error
 from kvorum.storage.bbolt import BoltFile
 from kvorum.storage.bbolt.format import unpack_meta
-from kvorum.storage.buckets import Bucket
-from kvorum.storage.files import Row
 
 STDIN, STDOUT = 0, 1
 
@@ -52,11 +50,3 @@ def watch_input() -> Callable[[], None]:
             raise NotWantedError
 
     return check
-
-
-def read_rows(source: BoltFile, bucket: Bucket) -> Iterator[list[Row]]:
-    """Yield a bucket's rows, as long as the member wants the result."""
-    check = watch_input()
-    for rows in source.rows(bucket.name):
-        check()
-        yield rows

@@ -94,7 +94,7 @@ class BoltFile:
         return list(self._buckets)
 
     def rows(self, bucket: bytes, start: bytes = b"") -> Iterator[list[Row]]:
-        """Yield a bucket's rows from `start` in key order, in chunks of about 1 MiB.
+        """Yield a bucket's rows from `start` in key order, in chunks of about 256 KiB.
 
         Reads about 1 GB/s with values of 1 KiB.
         """

@@ -21,8 +21,8 @@ from kvorum.storage.bbolt.pages import (
 DEPTH_MAX: Final = 64
 """The depth limit. A binary tree over 2^32 pages has 32 levels."""
 
-BATCH_BYTES: Final = 1 << 20
-"""A chunk of rows ends with the leaf that reaches this many bytes of pages."""
+BATCH_BYTES: Final = 1 << 18
+"""A chunk of rows ends with the leaf that reaches this many bytes of pages: about 1 ms of work."""
 
 _first = itemgetter(0)
 

@@ -19,7 +19,7 @@ from kvorum.proto.rpc_pb2 import (
     WatchRequest,
     WatchResponse,
 )
-from kvorum.storage import Backend
+from kvorum.storage.backend import Backend
 from tests.support.mvcc.leases import LeaseBook
 
 TO_LAST_KEY = b"\0"

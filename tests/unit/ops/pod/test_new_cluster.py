@@ -17,7 +17,7 @@ from kvorum.ops.pod import new_cluster, volume
 from kvorum.ops.pod.password import read_password
 from kvorum.ops.pod.settings import PodSettings
 from kvorum.ops.recovery import bump
-from kvorum.storage import Backend
+from kvorum.storage.backend import Backend
 from tests.support.ops.pod.model import release_in
 
 

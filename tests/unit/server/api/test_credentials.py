@@ -5,6 +5,7 @@ import contextlib
 import inspect
 import itertools
 from collections import Counter
+from operator import attrgetter
 from random import Random
 from types import SimpleNamespace
 from unittest.mock import Mock, patch
@@ -324,13 +325,13 @@ async def test_equal_long_reads_are_authorized_separately(member):
     [
         (AUTH + "UserAdd", {"name": b"new", "password": b"x"}, "credentials", "hash_password"),
         ("/etcdserverpb.Maintenance/Snapshot", {}, "snapshots", "open_for_client"),
-        ("/etcdserverpb.Maintenance/Hash", {}, "maintenance", "hash_database"),
+        ("/etcdserverpb.Maintenance/Hash", {}, "maintenance.database_hash", "get"),
     ],
 )
 async def test_call_is_denied_if_its_token_ends_during_background_work(
     member, monkeypatch, path, fields, owner, wait
 ):
-    part = getattr(member.server.callers._parts, owner)
+    part = attrgetter(owner)(member.server.callers._parts)
     work = getattr(part, wait)
 
     async def overtaken(*arguments):

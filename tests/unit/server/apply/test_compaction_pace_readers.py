@@ -11,7 +11,7 @@ import pytest
 
 from kvorum.mvcc.store import Store
 from kvorum.server.apply.compaction_pace import CompactionPace
-from kvorum.storage import Backend
+from kvorum.storage.backend import Backend
 from kvorum.storage.buckets import KEY
 from tests.support.seeds import SEED
 from tests.unit.mvcc.watch.hubs import Member

@@ -37,7 +37,8 @@ from kvorum.server.bootstrap import open_member
 from kvorum.server.interfaces.proposal import Proposal
 from kvorum.server.scheduling.long_reads import LongRead, await_response
 from kvorum.server.server import EtcdServer
-from kvorum.storage import Backend, CommitFailedError
+from kvorum.storage.backend import Backend
+from kvorum.storage.committer import CommitFailedError
 from tests.support.mvcc.stores import delete_op, put_op, range_op, txn_op
 from tests.support.server.members import (
     DEADLINE_S,

@@ -5,7 +5,7 @@ from pathlib import Path
 import pytest
 
 from kvorum.proto.rpc_pb2 import CompactionRequest
-from kvorum.storage import Backend
+from kvorum.storage.backend import Backend
 from tests.support.server.members import ask, put, put_many, running
 from tests.support.waiting import async_wait_until
 

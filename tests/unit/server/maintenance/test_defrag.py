@@ -19,17 +19,16 @@ from kvorum.logs.outputs import stdlib_logger
 from kvorum.server.maintenance.defrag import Defragmenter
 from kvorum.server.metrics.counters import MemberCounters
 from kvorum.server.workers.pool import DatabaseWorkers
-from kvorum.storage import Backend
+from kvorum.storage.backend import Backend
 from kvorum.storage.bbolt import BoltFile
 from kvorum.storage.bbolt.engine import Engine
 from kvorum.storage.buckets import CONSISTENT_INDEX, KEY, META, encode_u64
 from kvorum.storage.online_defrag import Rewrite
 from tests.support.exhaustion import no_thread_left
-from tests.support.rows import hash_all, revision_key
+from tests.support.rows import revision_key
 
 pytestmark = pytest.mark.usefixtures("forked_workers")
 
-HASH_WORKER = "kvorum.server.workers.hash"
 DEADLINE_S = 60.0
 ROWS = 3000
 
@@ -177,15 +176,6 @@ async def test_snapshot_received_during_defrag_wins(
     assert not list(backend.path.parent.glob("db.tmp*"))
 
 
-async def test_hash_covers_all_rows(backend: Backend, workers: DatabaseWorkers) -> None:
-    backend.put(META, b"pending", b"not committed yet")
-    ignored = frozenset((CONSISTENT_INDEX,))
-    wanted = hash_all(backend, ignored)
-    await workers.wait_committed()
-    assert int(await workers.run(HASH_WORKER, *map(bytes.decode, ignored))) == wanted
-    assert wanted != hash_all(backend, frozenset())
-
-
 async def test_failed_worker_reports_reason(backend: Backend, workers: DatabaseWorkers) -> None:
     with (
         open("/dev/full", "wb") as full,  # noqa: ASYNC230
@@ -261,4 +251,4 @@ async def test_worker_that_cannot_start_fails_with_the_reason(
     monkeypatch.undo()  # a fork needs no executable
     monkeypatch.setattr("sys.executable", "/no/python")
     with pytest.raises(StatusError, match=r"cannot start a worker: .*/no/python"):
-        await workers.run(HASH_WORKER)
+        await workers.run("this")

@@ -71,18 +71,6 @@ async def test_hash_whose_pin_is_revoked_begins_again(server: EtcdServer) -> Non
     assert (await in_time(hashing, DEADLINE_S))[:2] == store.hash_kv()[:2]
 
 
-async def test_database_hashes_share_one_worker_that_starts_after_their_call(
-    server: EtcdServer,
-) -> None:
-    first = asyncio.ensure_future(server.api.hash_database())
-    await async_wait_until(lambda: server._workers._running)
-    await put(server, b"k")
-    later = await asyncio.gather(*(server.api.hash_database() for _ in range(8)))
-    await first
-    assert sum(server.counters.hash_s.counts) == 2
-    assert set(later) == {await server.api.hash_database()}
-
-
 async def test_hash_after_compaction_at_0_uses_newest_revision(server: EtcdServer) -> None:
     """0 asks for the newest revision; members that were restarted know no hash made at 0."""
     await compact(server, 0)

@@ -14,7 +14,7 @@ from kvorum.lease import Lessor
 from kvorum.proto.rpc_pb2 import LeaseGrantRequest
 from kvorum.server.maintenance.lease_expiry import REVOKES_PER_ROUND_MAX, LeaseManager
 from kvorum.server.server import EtcdServer
-from kvorum.storage import Backend
+from kvorum.storage.backend import Backend
 from tests.support.server.members import Clock, options_of, put, rows, running
 from tests.support.waiting import async_wait_until
 from tests.unit.idle_clock import settle

@@ -25,7 +25,7 @@ from kvorum.server.bootstrap import OpenedMember, open_member
 from kvorum.server.server import EtcdServer
 from kvorum.server.snapshots.sender import SnapshotSource
 from kvorum.server.workers.snapshot import Format
-from kvorum.storage import Backend
+from kvorum.storage.backend import Backend
 from kvorum.storage.bbolt.engine import Engine
 from kvorum.storage.buckets import (
     AUTH,

@@ -26,7 +26,7 @@ from kvorum.server.snapshots.sender import (
     SnapshotSource,
     SnapshotSources,
 )
-from kvorum.storage import Backend
+from kvorum.storage.backend import Backend
 from kvorum.storage.bbolt import BoltFile
 from kvorum.storage.buckets import CONSISTENT_INDEX, KEY, META, TERM, encode_u64
 from tests.support.rows import revision_key

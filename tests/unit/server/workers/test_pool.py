@@ -15,7 +15,7 @@ import uvloop
 
 from kvorum.errors import StatusError
 from kvorum.server.workers.pool import DatabaseWorkers
-from kvorum.storage import Backend
+from kvorum.storage.backend import Backend
 from tests.support.waiting import async_wait_until
 
 NUMBERS = 60
@@ -54,7 +54,7 @@ def test_cancelled_worker_closes_no_foreign_descriptor(
 
 async def test_cancellation_while_a_worker_ends_still_cleans_up(backend: Backend) -> None:
     workers = DatabaseWorkers(backend)
-    running = asyncio.ensure_future(workers.run("kvorum.server.workers.hash"))
+    running = asyncio.ensure_future(workers.run("this"))
     await async_wait_until(lambda: workers._running)
     [process] = workers._running
     while not running.done():

@@ -137,7 +137,9 @@ def test_reads_end_at_their_limits(tmp_path):
     keys, values = map(list, zip(*rows, strict=True))
     with closing(Engine.open(forge.write(tmp_path, forge.build({b"key": rows})))) as engine:
         assert engine.chunk(KEY, b"", None, 3) == (rows[:3], False)
-        assert engine.chunk(KEY, keys[5], None, 50, 101) == (rows[5:7], False)
+        chunk, is_done = engine.chunk(KEY, keys[5], None, 50, 1)
+        assert (chunk, is_done) == (rows[5 : 5 + len(chunk)], False)
+        assert 0 < len(chunk) * 100 <= 4096, "it ends with its first leaf"
         assert engine.revisions_within(keys, 201) == values[:3]
         assert engine.revisions_within([*keys[:2], b"missing", *keys], 10**6) == values[:2]
 

@@ -14,7 +14,6 @@ from hypothesis import strategies as st
 
 from kvorum.errors import ConfigError, CorruptionError
 from kvorum.proto.kv_pb2 import KeyValue
-from kvorum.storage import Bucket
 from kvorum.storage.buckets import (
     AUTH_USERS,
     BUCKETS,
@@ -23,6 +22,7 @@ from kvorum.storage.buckets import (
     LEASE,
     MEMBERS,
     META,
+    Bucket,
     encode_u64,
 )
 from kvorum.storage.files import DatabaseFile, Row, open_database
