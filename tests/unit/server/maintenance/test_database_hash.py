@@ -14,7 +14,8 @@ from tests.support.server.members import put, put_many
 async def begin_hash(server):
     """Return a hash's task, once it has pinned its commit and before it has read all of it."""
     hashing = asyncio.ensure_future(server.api.hash_database())
-    while server.state.backend.open_readers() == 1:  # noqa: ASYNC110 - it takes only a few turns
+    while server.state.backend.open_readers() == 1:  # polling by time would miss its few turns
+        assert not hashing.done(), hashing.result()
         await asyncio.sleep(0)
     return hashing
 

@@ -8,6 +8,7 @@ import os
 from collections.abc import Callable
 from contextlib import suppress
 from pathlib import Path
+from tempfile import TemporaryFile
 from typing import Any
 
 import pytest
@@ -54,8 +55,9 @@ def test_cancelled_worker_closes_no_foreign_descriptor(
 
 async def test_cancellation_while_a_worker_ends_still_cleans_up(backend: Backend) -> None:
     workers = DatabaseWorkers(backend)
-    running = asyncio.ensure_future(workers.run("this"))
-    await async_wait_until(lambda: workers._running)
+    with TemporaryFile() as copy:
+        running = asyncio.ensure_future(workers.run("kvorum.server.workers.defrag", copy.fileno()))
+        await async_wait_until(lambda: workers._running)
     [process] = workers._running
     while not running.done():
         running.cancel()
