@@ -24,7 +24,7 @@ from kvorum.proto.rpc_pb2 import (
     TxnRequest,
 )
 from kvorum.server.apply import compaction_pace
-from kvorum.server.maintenance import nospace
+from kvorum.server.maintenance import database_hash, nospace
 from kvorum.server.replication import retention, snapshot_trigger
 from kvorum.server.snapshots import sender
 from kvorum.server.workers.pool import wait_committed
@@ -81,7 +81,7 @@ class Scene:
         self.compactable = []
         """The revisions that the two operations may compact to."""
         self.holds = {}
-        """By worker, the hold for its next run."""
+        """By operation, the hold for its next run."""
         self.compaction_hold = None
         self.compaction_turns = 0
         self.is_full = False
@@ -97,7 +97,8 @@ class Scene:
         self.model[b"revision"] = b""
         await self.cluster.wait_applied()
         self._route_peer_requests()
-        self._hold_workers()
+        self._hold_defrags()
+        self._hold_hashes()
         self._hold_compactions()
         self._fill_quota()
 
@@ -121,19 +122,30 @@ class Scene:
 
         self.patch.setattr(self.leader.transport.queries, "database", database)
 
-    def _hold_workers(self):
+    def _hold_defrags(self):
         """Hold a worker's run at its end, with a reader that stands for the worker's."""
         workers = self.subject.maintenance.defragmenter._workers
         run = workers.run
 
         async def held_run(module, *arguments):
-            output = await run(module, *arguments)
-            if hold := self.holds.pop(module.rpartition(".")[2], None):
+            await run(module, *arguments)
+            if hold := self.holds.pop("defrag", None):
                 async with self._reading():
                     await hold.wait()
-            return output
 
         self.patch.setattr(workers, "run", held_run)
+
+    def _hold_hashes(self):
+        """Hold a hash after its first step, so that it reads its pinned commit afterwards."""
+        next_turn = database_hash.next_turn
+
+        async def held_turn(owner):
+            if hold := self.holds.pop("hash", None):
+                assert self.subject.state.backend.open_readers() > 1
+                await hold.wait()
+            await next_turn(owner)
+
+        self.patch.setattr(database_hash, "next_turn", held_turn)
 
     def _hold_compactions(self):
         """Hold a compaction after its first deletes."""
