@@ -10,7 +10,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.support.cluster import start_member
+from tests.support.cluster import command_of, start_member
 from tests.support.interop.adoption import run_as, state_of, write
 from tests.support.interop.turns import loaded_cluster, take_turn
 from tests.support.params import extended
@@ -67,6 +67,38 @@ def test_turns_after_a_downgrade_and_an_upgrade(older: str, newer: str, size: in
         take_turn(cluster, load, f"kvorum{newer}")
         cluster.wait_version_everywhere(newer)
         take_turn(cluster, load, f"stock{newer}")
+
+
+@pytest.mark.parametrize(
+    ("newer", "older"),
+    [
+        ("kvorum3.5", "kvorum3.4"),
+        ("kvorum3.6", "kvorum3.5"),
+        ("kvorum3.6", "stock3.5"),
+        ("kvorum3.7", "stock3.6"),
+    ],
+)
+def test_older_etcd_starts_after_a_kill_as_soon_as_the_downgrade_is_ready(
+    newer: str, older: str
+) -> None:
+    async def enable_downgrade() -> None:
+        async with load.client() as client:
+            await client.maintenance.defragment(member.target)  # commits the cluster version
+            await client.maintenance.downgrade_enable(older[-3:])
+
+    # With rare commits, the kill precedes any commit that the message has not waited for.
+    with loaded_cluster([newer], "--backend-batch-interval=1s") as (cluster, load):
+        member = cluster.members[0]
+        with load:
+            load.wait_rounds()
+        load.check()
+        asyncio.run(enable_downgrade())
+        cluster.wait_log(0, "The server is ready to downgrade")
+        cluster.kill(0)
+        member.command, member.extra_flags = command_of(older)
+        cluster.kinds[0] = older
+        cluster.restart(0)
+        load.check()
 
 
 @pytest.mark.parametrize("version", [extended("3.5"), "3.6", extended("3.7")])

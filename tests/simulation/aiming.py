@@ -25,7 +25,7 @@ PARTNER_KINDS = (("transfer",), ("isolate", "power_loss"))
 KINDS = (*("transfer", "isolate", "power_loss") * 2, "terminate", "deaf")
 RARE = (
     *(LOGGED[message] for message in ("added member", "promote member", "removed member")),
-    LOGGED["The server is ready to downgrade"],
+    LOGGED["preparing the data directory for the downgrade"],
     ASKED,
     RAISED,
 )

@@ -48,7 +48,7 @@ LOGGED = {
         ("leadership transfer starting", "a leadership transfer starts", True),
         ("enabled authentication", "auth is enabled", True),
         ("message exceeded backend quota; raising alarm", "a write exceeds the quota", False),
-        ("The server is ready to downgrade", "the cluster version falls", True),
+        ("preparing the data directory for the downgrade", "the cluster version falls", True),
         ("WAL writes are stalled; transferring leadership", "a leader's disk is stalled", False),
         ("the event loop was blocked", "an event loop was blocked", False),
     )

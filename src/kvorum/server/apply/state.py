@@ -90,7 +90,7 @@ class State:
         self._loop = asyncio.get_running_loop()
         self._watch_scheduled = self._compaction_scheduled = False
         self._compaction_pause: asyncio.TimerHandle | None = None
-        self._is_caught_up = False
+        self._is_caught_up = self._is_preparing_downgrade = False
         rules = rules_of(options.version)
         self.member_id = opened.member_id
         self.applied = AppliedIndex(opened.applied_index)
@@ -382,6 +382,20 @@ class State:
             self.backend.delete(META, STORAGE_VERSION)
             self._snapshotter.want()
         self._log.info("updated storage version", new_storage_version=str(version))
+        if self.cluster.downgrade_target is not None:
+            self.prepare_downgrade()
+
+    def prepare_downgrade(self) -> None:
+        """Store what an older member needs to start on this data directory."""
+        self._log.info("preparing the data directory for the downgrade")
+        self._snapshotter.want()
+        self._is_preparing_downgrade = True
+
+    def report_downgrade(self) -> None:
+        """Log that a downgrade is prepared, once that would survive a crash."""
+        if not self._is_preparing_downgrade or self._snapshotter.is_owed:
+            return
+        self._is_preparing_downgrade = False
         target = self.cluster.downgrade_target
         if target is not None:
             self._log.info(
