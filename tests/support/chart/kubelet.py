@@ -317,9 +317,12 @@ class Pod:
 
     def _signal(self, process, number) -> bool:
         with suppress(OSError, ValueError):  # the container has not started yet, or has ended
-            children = Path(f"/proc/{process.pid}/task/{process.pid}/children").read_text()
-            os.kill(int(children), number)
-            return True
+            pid = int(Path(f"/proc/{process.pid}/task/{process.pid}/children").read_text())
+            # PID 1 misses a signal without a handler, and is `container.py` at first.
+            caught = re.findall(r"SigCgt:\s*(\w+)", Path(f"/proc/{pid}/status").read_text())
+            if number == signal.SIGKILL or int(caught[0], 16) >> (number - 1) & 1:
+                os.kill(pid, number)
+                return True
         return False
 
     def _probe_all(self, process):
