@@ -6,6 +6,7 @@ import json
 import re
 
 from tests.chart import writer
+from tests.support.programs import run_program
 
 UPGRADE = "helm upgrade etcd deploy/chart --reset-then-reuse-values"
 ROLLOUT = "kubectl rollout status statefulset/etcd"
@@ -107,6 +108,11 @@ def are_connected(operator):
     """Return whether each of the three members has both of its peers' streams."""
     logs = [operator.pod(f"etcd-{ordinal}").log for ordinal in range(3)]
     return all(log.count("became active") - log.count("became inactive") == 2 for log in logs)
+
+
+def is_unrouted(pod):
+    """Return whether kube-proxy sends no new connection to the Pod."""
+    return f"{pod.address}:" not in run_program("iptables-save", "--table=nat", check=True).stdout
 
 
 def scale(operator, replicas):

@@ -25,6 +25,7 @@ from tests.chart.steps import (
     changed,
     copy_namespace,
     create_backup_claim,
+    is_unrouted,
     kill,
     lose_volumes,
     revision,
@@ -101,6 +102,9 @@ def test_rolling_update_and_drain_fail_no_write_and_change_no_member(operator, m
     # DNS lags behind a Pod's new address. A leader that has not reached either of the new Pods yet
     # cannot transfer the leadership, and the election may fail a write (docs/helm.md, "Upgrade").
     monkeypatch.setattr(operator.kubelet, "readiness_gate", lambda: are_connected(operator))
+    # kube-proxy lags too, and each dial that it sends to a Pod that is gone has to time out.
+    operator.wait(lambda: not is_unrouted(operator.pod("etcd-0")))
+    monkeypatch.setattr(operator.kubelet, "teardown_gate", is_unrouted)
     operator.wait(lambda: are_connected(operator))
     old_pods = [operator.pod(f"etcd-{ordinal}") for ordinal in range(3)]
     operator.follow("Upgrade")

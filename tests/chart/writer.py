@@ -6,6 +6,7 @@ Like clientv3, the client repeats a write only if no member can have received it
 import asyncio
 import itertools
 import os
+import time
 
 from kvorum.client import Client, TlsOptions
 from kvorum.errors import WireError
@@ -22,7 +23,7 @@ async def main():
                 await client.kv.put(b"writer/%d" % number, b"", timeout_s=10)
                 print("acknowledged", number, flush=True)
             except WireError as error:
-                print("failed", number, error.message, flush=True)
+                print("failed", number, time.strftime("%T"), error, flush=True)
             await asyncio.sleep(0.1)
 
 

@@ -73,6 +73,8 @@ class Kubelet:
         """Real images, by name (tests/release/test_image.py). If there are any, no other runs."""
         self.readiness_gate = lambda: True
         """A container that has started is not ready until this holds."""
+        self.teardown_gate = lambda pod: True
+        """A Pod whose container has ended refuses connections until this holds, then drops them."""
         self.errors: list[BaseException] = []
         self.numbers = itertools.count(2)
         self._is_stopping = False
@@ -178,6 +180,8 @@ class Pod:
                     if self._deleted.wait(1):
                         break
                     self.restarts += 1
+                while not self._kubelet.teardown_gate(self) and time.monotonic() < self._kill_at_s:
+                    time.sleep(0.1)
                 ip(f"link delete pod{self._number}")
             self._report("Failed" if code else "Succeeded", is_ready=False)
         self._deleted.wait()
