@@ -1,26 +1,20 @@
 # `make help` lists the targets.
 #
-# `make up` and `make test` need make and Python 3.11 or newer. They install the rest into .venv.
+# `make up` and `make test` need make and Python 3.15 or newer. They install the rest into .venv.
 
 SHELL := /bin/sh
 .DEFAULT_GOAL := help
 
-# PY=3.15 uses conda-forge's build of that Python, in an environment of its own (needs micromamba).
-PY :=
-PYTHONS := 3.11 3.12 3.13 3.14 3.15
-IMAGE_PY := 3.13
-VENV := $(if $(PY),build/venv-$(PY),.venv)
+PY := $(shell cat .python-version)
+VENV := .venv
 BIN := $(VENV)/bin
 DATA := .kvorum
 # Client ports; each peer port is one higher. Empty: 2379,22379,32379, or those of the existing
 # cluster in $(DATA).
 PORTS ?=
 STOCK := .stock/3.5.1
-PYTHON ?= $(shell for p in python3 $(PYTHONS:%=python%); do \
-	$$p -c 'import sys; sys.exit(sys.version_info < (3, 11))' 2>/dev/null && echo $$p && break; done)
-ifneq ($(PY),)
-override PYTHON := .stock/python$(PY)/bin/python
-endif
+PYTHON ?= $(shell for p in python3 python$(PY); do \
+	$$p -c 'import sys; sys.exit(sys.version_info < (3, 15))' 2>/dev/null && echo $$p && break; done)
 
 # Paths for `make test`; soak tests also need --tier=soak. Empty: the fast tier (tests/support/tiers.py).
 TESTS ?=
@@ -31,9 +25,9 @@ JOBS ?= $(shell echo $$((1 + $$(nproc))))
 PROCESS_JOBS ?= $(shell echo $$((1 + 2 * $$(nproc))))
 # COMPILED=1 runs tests and bench-single on the compiled build, without the tests that patch compiled
 # modules. OPTIMIZE=0 builds much faster and runs slower, so its directory is not the benchmarks'.
-# COMPILED=archive takes the archive's wheel instead, which needs PY=$(IMAGE_PY).
+# COMPILED=archive takes the archive's wheel instead.
 COMPILED ?=
-COMPILED_DIR := build/compiled$(if $(PY),-$(PY))$(if $(OPTIMIZE),-O$(OPTIMIZE))
+COMPILED_DIR := build/compiled$(if $(OPTIMIZE),-O$(OPTIMIZE))
 ARCHIVE_DIR := build/compiled-archive
 BUILD := $(if $(COMPILED),$(if $(filter archive,$(COMPILED)),$(ARCHIVE_DIR),$(COMPILED_DIR)))
 ifneq ($(COMPILED),)
@@ -144,21 +138,18 @@ test-node: $(VENV)/.interop $(NODE)/disk.img $(call IMAGE,3.6) .stock/helm/.done
 	$(SUMS)
 	$(SEEDED) --tier=node --capture=no tests/node
 
-# Not $(MAKE), with which `make -n` would run the line. The oldest Python has its slow tests in CI.
-test-all:  ## three tiers, three Pythons, the archive's build, the lowest dependencies, a release; lists all failures
+# Not $(MAKE), with which `make -n` would run the line.
+test-all:  ## three tiers, the archive's build, the lowest dependencies, a release; lists all failures
 	@$(PYTHON) tools/run_steps.py \
 		".ci/packages tests images" \
 		"make images" \
 		"make coverage" \
-		"make test PY=$(firstword $(PYTHONS))" \
-		"make test PY=$(lastword $(PYTHONS)) TESTS=--tier=fast" \
-		"make test-compiled PY=$(IMAGE_PY) COMPILED=archive" \
+		"make test-compiled COMPILED=archive" \
 		"make --jobs=2 --keep-going lowest release"
 
-coverage:  ## every tier on the image's Python, with a line coverage report in build/coverage
-	$(MAKE) interop PY=$(IMAGE_PY)
-	build/venv-$(IMAGE_PY)/bin/python tools/line_coverage.py build/coverage \
-		$(foreach tier,test test-integration test-extended,"$(MAKE) $(tier) PY=$(IMAGE_PY)")
+coverage: $(VENV)/.interop  ## every tier, with a line coverage report in build/coverage
+	$(BIN)/python tools/line_coverage.py build/coverage \
+		$(foreach tier,test test-integration test-extended,"$(MAKE) $(tier)")
 
 lowest: $(LOWEST)/.done  ## a smoke test with every dependency at its lowest declared version
 	$(LOWEST)/bin/python -m pytest -q --tier=soak --tier=integration tests/runbook/test_store_libraries.py \
@@ -242,10 +233,10 @@ bbolt: .stock/bbolt/.done  ## Go's bbolt, against which the engine is tested (ne
 
 kubernetes: .stock/kubernetes/.done .stock/helm/.done  ## fetch a Kubernetes control plane, Helm and CoreDNS from conda-forge (needs micromamba)
 
-emulators: $(VENV)/.emulators .stock/azurite/.done  ## install emulators of Azure's and Google's object storage, and their clients (needs micromamba)
+emulators: $(VENV)/.emulators .stock/azurite/.done  ## install emulators of Azure's and Google's object storage, and their clients (needs Node.js)
 
-$(VENV)/bin/python: | $(if $(PY),.stock/python$(PY)/.done)
-	@test -n "$(PYTHON)" || { echo "Kvorum needs Python 3.11 or newer; none was found." >&2; exit 1; }
+$(VENV)/bin/python:
+	@test -n "$(PYTHON)" || { echo "Kvorum needs Python $(PY) or newer; none was found." >&2; exit 1; }
 	@echo "Making $(VENV) and installing Kvorum there. The first time this can take minutes." >&2
 	@$(PYTHON) -m venv $(VENV) || { rm -rf $(VENV); echo >&2; \
 		echo "Making the virtual environment failed. Debian and Ubuntu keep venv in a package of" >&2; \
@@ -376,16 +367,14 @@ CONDA = rm -rf $(@D) && >/dev/null micromamba create --yes --prefix $(CURDIR)/$(
 	$(@D)/bin/helm version
 	@touch $@
 
-# Debian 12's Node.js is too old for it.
 .stock/azurite/.done:
-	$(CONDA) nodejs=22
-	PATH="$(CURDIR)/$(@D)/bin:$$PATH" npm install --global --prefix $(@D) --ignore-scripts --no-audit azurite@3.37.0
+	npm install --global --prefix $(@D) --ignore-scripts --no-audit azurite@3.37.0
 	@touch $@
 
 # The sysroot decides which glibc the compiled modules need.
 $(TOOLCHAIN)/.done: SUBDIR := linux-$(MACHINE:x86_64=64)
 $(TOOLCHAIN)/.done: requirements.lock
-	$(CONDA) python=$(IMAGE_PY) gcc_impl_$(SUBDIR)=14 sysroot_$(SUBDIR)=2.28 patchelf
+	$(CONDA) python=$(PY) gcc_impl_$(SUBDIR)=16 sysroot_$(SUBDIR)=2.28 patchelf
 	$(@D)/bin/python tools/lock.py install runtime build
 	@touch $@
 
@@ -395,8 +384,4 @@ $(TOOLCHAIN)/.done: requirements.lock
 
 .stock/biome/.done:
 	$(CONDA) biome=2.4.10
-	@touch $@
-
-.stock/python%/.done:
-	$(CONDA) python=$*
 	@touch $@

@@ -68,7 +68,7 @@ def install(*groups: str) -> None:
 def resolve(requirements: list[str], output: Path, *flags: str) -> dict[str, str]:
     """Return a requirement line by `name==version`. Versions already in `output` are preferred."""
     command = [sys.executable, "-m", "uv", "pip", "compile", "-", "--quiet", "--universal"]
-    command += ["--python-version=3.11", "--no-header", "--no-annotate", f"--output-file={output}"]
+    command += ["--python-version=3.15", "--no-header", "--no-annotate", f"--output-file={output}"]
     subprocess.run([*command, *flags], input="\n".join(requirements), text=True, check=True)
     lines = re.sub(r"\\\n +", "", output.read_text()).splitlines()
     return {line.split()[0]: line for line in lines}

@@ -1,7 +1,7 @@
 // Go's bbolt in the version of stock etcd 3.6, to test the engine against: `make bbolt`.
 module kvorum.dev/bbolt
 
-go 1.26.0
+go 1.27.0
 
 tool go.etcd.io/bbolt/cmd/bbolt
 

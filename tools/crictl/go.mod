@@ -1,7 +1,7 @@
 // crictl as a Go module, for the node of `make test-node`: neither Debian nor conda-forge has it.
 module kvorum.dev/crictl
 
-go 1.26.0
+go 1.27.0
 
 tool sigs.k8s.io/cri-tools/cmd/crictl
 

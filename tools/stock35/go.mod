@@ -1,7 +1,7 @@
 // Stock etcd 3.5 as Go modules, the reference of emulated 3.5: `make stock35`.
 module kvorum.dev/stock35
 
-go 1.26.0
+go 1.27.0
 
 tool (
 	go.etcd.io/etcd/etcdctl/v3

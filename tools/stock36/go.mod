@@ -1,7 +1,7 @@
 // Stock etcd 3.6 as Go modules, to test against: `make stock36`.
 module kvorum.dev/stock36
 
-go 1.26.0
+go 1.27.0
 
 tool (
 	go.etcd.io/etcd/etcdctl/v3

@@ -1,7 +1,7 @@
 // Stock etcd 3.7 as Go modules, to test against: `make stock37`.
 module kvorum.dev/stock37
 
-go 1.26.0
+go 1.27.0
 
 tool (
 	go.etcd.io/etcd/etcdctl/v3
