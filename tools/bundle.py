@@ -45,12 +45,11 @@ AWS_SERVICES = {"s3", "sts", "sso", "sso-oidc", "signin"}
 
 # Both a shell script and Python. The real path keeps a running member on its own version when
 # a link is switched to another. `-I` ignores `PYTHON*` variables and the user's site packages.
-# `-X utf8` saves the restart by `kvorum.cli.ignore_locale`.
 LAUNCHER = """\
 #!/bin/sh
 ''':'
 _kvorum=$(command -p readlink -f -- "$0") || exit
-exec "${{_kvorum%/*/*}}/libexec/{python}" -X utf8 -I "$0" "$@"
+exec "${{_kvorum%/*/*}}/libexec/{python}" -I "$0" "$@"
 '''
 from kvorum.cli.{command} import main
 

@@ -1,7 +1,7 @@
 """Line coverage of `src/` over all processes: `python tools/line_coverage.py DIRECTORY COMMAND...`
 
 Runs all shell commands in turn, prints the coverage so far after each, and writes an HTML report.
-Needs Python 3.13 or newer, and measures the processes of its own environment.
+It measures the processes of its own environment.
 
 coverage.py writes the report, but does not measure: it saves its data at exit, and the tests end
 most members with SIGKILL. Here every process sets a byte per line in one shared memory map.

@@ -3,7 +3,7 @@
     python tools/lock.py install GROUP...   install into this environment, checking hashes
     python tools/lock.py update [FLAG...]   resolve again with `uv`, such as with `--upgrade`
 
-The lock is a requirements file for Linux and every supported Python, with one line per package. Its
+The lock is a requirements file for Linux on any architecture, with one line per package. Its
 comment names the groups that need the package: `runtime`, `build`, or an extra.
 """
 

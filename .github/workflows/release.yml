@@ -35,6 +35,7 @@ jobs:
           name: notes
           path: notes.md
           overwrite: true
+      - uses: actions/setup-python@6d4fd22b20465ccc0f7354476588e8df7c9ca0e0 # v7.1.0
       - run: make docs
       - uses: actions/upload-pages-artifact@fc324d3547104276b827a68afc52ff2a11cc49c9 # v5.0.0
         with:
@@ -85,6 +86,7 @@ jobs:
           pattern: build-*
           path: dist
           merge-multiple: true
+      - uses: actions/setup-python@6d4fd22b20465ccc0f7354476588e8df7c9ca0e0 # v7.1.0
       - name: Publish the images and the chart
         env:
           TOKEN: ${{ github.token }}

@@ -8,14 +8,10 @@ from pathlib import Path
 
 
 def tree_of(path: Path) -> ast.Module:
-    """Parse a file while the garbage collector is off.
-
-    The collector can end an object that logs a traceback, for which Python 3.11 parses source too.
-    One `ast.parse` inside another fails with a SystemError (CPython, gh-106905).
-    """
+    """Parse a file while the garbage collector is off: a tree has many objects, and no cycle."""
     gc.disable()
     try:
         return ast.parse(path.read_text(encoding="utf-8"))
     finally:
-        gc.freeze()  # a tree has many objects, and no cycle
+        gc.freeze()
         gc.enable()

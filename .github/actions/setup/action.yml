@@ -1,5 +1,5 @@
 name: Set up
-description: Go, micromamba and etcd's Raft scenarios, in a Debian container. `.ci/packages` and make install the rest.
+description: Python, Go, Node.js, micromamba and etcd's Raft scenarios, in a Debian container. `.ci/packages` and make install the rest.
 runs:
   using: composite
   steps:
@@ -7,10 +7,18 @@ runs:
       with:
         go-version-file: tools/stock36/go.mod
         cache-dependency-path: tools/stock3*/go.sum
+    - uses: actions/setup-node@8fccf151e3ba8038c300f83b40c8fd1e94f9c5ce # v7.2.0
+      with:
+        node-version: 26
     - uses: mamba-org/setup-micromamba@d7c9bd84e824b79d2af72a2d4196c7f4300d3476 # v3.0.0
       with:
         micromamba-binary-path: /usr/local/bin/micromamba
         init-shell: none
+    # The builds of actions/setup-python need the runner's glibc, which is newer than the container's.
+    - run: |
+        micromamba create --yes --prefix /opt/python --channel conda-forge "python=$(cat .python-version)"
+        echo /opt/python/bin >> "$GITHUB_PATH"
+      shell: bash
     # tests/compat reads the history, and the checkout belongs to another user than the container's.
     - run: git config --global --add safe.directory "$GITHUB_WORKSPACE"
       shell: bash

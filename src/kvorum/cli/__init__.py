@@ -49,8 +49,8 @@ def die_of_interrupts() -> None:
 def ignore_locale() -> None:
     """Make arguments, variables and paths keep their bytes, as in Go. It may restart the process.
 
-    Python decodes them by the locale, whereas all our code encodes text as UTF-8. Only an option of
-    the interpreter changes that, and the first line of a script that pip installs cannot have one.
+    With PYTHONUTF8=0, Python decodes them by the locale, whereas all our code encodes text as
+    UTF-8. Only an option of the interpreter overrides that.
     """
     if sys.getfilesystemencoding() == "utf-8":
         return

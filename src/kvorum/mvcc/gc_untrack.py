@@ -27,6 +27,6 @@ def untrack(index: KeyIndex) -> None:
     # A SortedList is a list of short lists, with no public accessor.
     lists = [*index.live._lists, *index.dead._lists, *index.key_counts.key_lists()]
     lists += [chunk.keys for chunk in index.packed.chunks]
-    dicts = index.records, index.histories  # Python tracks every dict since 3.14
+    dicts = index.records, index.histories  # Python tracks every dict
     for container in filter(gc.is_tracked, (*lists, *dicts)):
         pythonapi.PyObject_GC_UnTrack(py_object(container))

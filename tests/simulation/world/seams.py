@@ -27,7 +27,7 @@ from typing import Any
 
 import bcrypt
 
-from kvorum import clock, dialing, durable, pinned, stacks
+from kvorum import clock, dialing, durable, pinned
 from kvorum.client.calls import dial
 from kvorum.embed import listeners
 from kvorum.peer import service
@@ -184,7 +184,7 @@ def _threads(kernel: Kernel) -> list[tuple[object, object]]:
         *((getattr(threading, name), simulated) for name, simulated in classes.items()),
         (queue.SimpleQueue, partial(primitives.Queue, kernel)),
         (ThreadPoolExecutor, partial(primitives.SerialExecutor, kernel)),
-        (stacks.current_frames, lambda: {0: kernel.thread.process.host.loop.thread.frame}),
+        (sys._current_frames, lambda: {0: kernel.thread.process.host.loop.thread.frame}),
         (pool.start_worker, partial(workers.start_worker, kernel)),
         (worker.watch_input, lambda: kernel.thread.process.worker.check_input),
     ]

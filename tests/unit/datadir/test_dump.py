@@ -209,11 +209,8 @@ def test_rows_can_begin_at_a_key_and_an_unknown_bucket_is_rejected(database: Pat
         list(dump_bucket(database, "keys"))
 
 
-def test_overly_nested_txn_is_reported() -> None:
+def test_most_deeply_nested_txn_is_shown() -> None:
     data = entries.encode(entries.TXN, nested_txn(127, b""), 7)
     kind, fields = decoded_entry(Entry(data=data))
     assert kind == "txn"
-    if sys.version_info < (3, 12):
-        assert fields == {"error": "nested too deep to be shown"}
-    else:  # comprehensions take no frames, so the stack suffices
-        assert json.dumps(fields, indent=1).count('"request_txn"') == 127
+    assert json.dumps(fields, indent=1).count('"request_txn"') == 127

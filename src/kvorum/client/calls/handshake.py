@@ -7,7 +7,6 @@ certificate is still there when the server's chain is known, and a rejection dis
 from __future__ import annotations
 
 import ssl
-import sys
 from collections.abc import Callable, Sequence
 
 from kvorum.static import Any
@@ -98,10 +97,6 @@ class VerifyingSession:
 
     def _read_chain(self) -> list[bytes]:
         """Return the path that OpenSSL has verified, or without verification what was sent."""
-        is_verified = self._inner.context.verify_mode != ssl.CERT_NONE
-        method = "get_verified_chain" if is_verified else "get_unverified_chain"
-        if sys.version_info >= (3, 13):
-            return list(getattr(self._inner, method)())
-        private: Any = self._inner
-        certs = getattr(private._sslobj, method)() or ()
-        return [ssl.PEM_cert_to_DER_cert(cert.public_bytes()) for cert in certs]
+        if self._inner.context.verify_mode == ssl.CERT_NONE:
+            return self._inner.get_unverified_chain()
+        return self._inner.get_verified_chain()

@@ -72,7 +72,7 @@ def containerfile_text(base: str, extras: str, version: Version) -> str:
     """Return a Containerfile that builds Kvorum from source, for another Python or other extras.
 
     Args:
-        base: a base image with Python 3.11 or newer.
+        base: a base image with Python 3.15 or newer.
         extras: comma-separated package extras.
         version: the etcd version that the image emulates.
     """

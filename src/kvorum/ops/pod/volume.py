@@ -99,7 +99,7 @@ def is_auth_enabled(data_dir: Path) -> bool:
 
 
 def _exists(path: Path) -> bool:
-    """Raise OSError for a failing disk, which `Path.exists` hides since Python 3.14."""
+    """Raise OSError for a failing disk, which `Path.exists` hides."""
     try:
         path.lstat()
     except FileNotFoundError:

@@ -26,7 +26,6 @@ from kvorum.rpc.endpoints.responses import HTML, NOSNIFF, as_json, error, moved,
 from kvorum.rpc.http.messages import TEXT, HttpRequest, HttpResponse
 from kvorum.rpc.metrics.process import GcPauses, descriptor_limit, memory_values
 from kvorum.server.interfaces.clients import HealthSource
-from kvorum.stacks import current_frames
 
 JSON_UTF8: Final = "application/json; charset=utf-8"
 PPROF: Final = "/debug/pprof"
@@ -146,7 +145,7 @@ def all_stacks() -> str:
     """Dump the stacks of all threads and of the running loop's tasks."""
     out = io.StringIO()
     names = {thread.ident: thread.name for thread in threading.enumerate()}
-    for ident, frame in current_frames().items():
+    for ident, frame in sys._current_frames().items():
         out.write(f"thread {names.get(ident, ident)}:\n")
         out.write("".join(traceback.format_stack(frame)))
         out.write("\n")
@@ -168,7 +167,7 @@ def sampled_stacks(wait_s: float, stopped: threading.Event) -> str:
     seen: Counter[str] = Counter()
     end_s = time.monotonic() + wait_s
     while not stopped.wait(SAMPLE_S) and time.monotonic() < end_s:
-        for ident, frame in current_frames().items():
+        for ident, frame in sys._current_frames().items():
             if ident != own:
                 seen[f"{names.get(ident, ident)};{_collapsed(frame)}"] += 1
     return "".join(f"{stack} {count}\n" for stack, count in seen.most_common())

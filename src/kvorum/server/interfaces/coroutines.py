@@ -42,7 +42,7 @@ def cancel_and_forget(future: asyncio.Future[Any]) -> None:
 async def shared_result(future: asyncio.Future[T]) -> T:
     """Await a future that goes on if the caller is cancelled.
 
-    Since Python 3.14, `asyncio.shield` prints a traceback if it fails after that.
+    `asyncio.shield` prints a traceback if it fails after that.
     """
     future.add_done_callback(lambda done: done.cancelled() or done.exception())
     await asyncio.wait((future,))

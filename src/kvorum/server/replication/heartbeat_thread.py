@@ -29,12 +29,12 @@ from __future__ import annotations
 import asyncio
 import threading
 from collections.abc import Callable
+from sys import _current_frames
 from types import FrameType
 from typing import Final
 
 from kvorum.clock import monotonic_s
 from kvorum.proto.raftpb import Message
-from kvorum.stacks import current_frames
 
 STALL_S_MAX: Final = 20.0
 """The longest stall that is bridged.
@@ -134,7 +134,7 @@ class HeartbeatThread:
             missed += 1
             if missed * self._interval_s > STALL_S_MAX:
                 continue
-            self._samples.append(stall_source(current_frames().get(self._loop_thread)))
+            self._samples.append(stall_source(_current_frames().get(self._loop_thread)))
             if (
                 missed >= MISSED_TICKS
                 and not self._is_disk_stalled()

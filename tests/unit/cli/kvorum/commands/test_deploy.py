@@ -114,10 +114,10 @@ def test_containerfile_passes_hadolint(
     if hadolint is None:
         pytest.skip("no hadolint")
     text = printed(
-        capfd, "Containerfile", "--base=python:3.12-slim", "--extras=backup-s3,backup-sftp"
+        capfd, "Containerfile", "--base=python:3.15-bookworm", "--extras=backup-s3,backup-sftp"
     )
     assert "openssh-client" in text
-    assert text.count("FROM python:3.12-slim") == 2
+    assert text.count("FROM python:3.15-bookworm") == 2
     for one in (text, printed(capfd, "Containerfile")):
         done = run_program(hadolint, "--no-color", "-", input=one)
         assert (done.returncode, done.stdout) == (0, "")

@@ -34,7 +34,7 @@ from kvorum.proto.versions import DEFAULT_SERVER_VERSION, EMULATED_MINORS, Versi
 EXAMPLE = ("m1=10.0.0.1", "m2=10.0.0.2", "m3=10.0.0.3")
 CERTIFICATES = "/etc/etcd"
 DATA_DIR = "/var/lib/etcd"
-BASE = "python:3.13-slim"
+BASE = "python:3.15-slim"
 PEER_PORT = 2380
 
 _MEMBERS = """\
@@ -142,7 +142,7 @@ With --base or --extras it builds Kvorum from source instead, in a clone.
     args_count=0,
 )
 @flag(
-    "base", STRING, "", f"build from source, on this image with Python 3.11 or newer, e.g. {BASE}"
+    "base", STRING, "", f"build from source, on this image with Python 3.15 or newer, e.g. {BASE}"
 )
 @flag("extras", STRING, "", "build from source, with these extras, e.g. backup-gcs")
 @flag(
