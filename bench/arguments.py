@@ -9,7 +9,7 @@ import signal
 import sys
 from collections.abc import Callable, Sequence
 from pathlib import Path
-from typing import NoReturn, TypeVar
+from typing import NoReturn
 
 from tests.support.servers import ServerError
 
@@ -26,10 +26,8 @@ SERVERS = {
 BUILDS = {".stock/3.6": "stock36", ".stock/3.7": "stock37", "build/compiled": "build/compiled"}
 """A directory that `SERVERS` uses, and the make target that creates it."""
 
-Number = TypeVar("Number", int, float)
 
-
-def between(low: Number, high: Number) -> Callable[[str], Number]:
+def between[Number: (int, float)](low: Number, high: Number) -> Callable[[str], Number]:
     """Return an argparse type for numbers of the bounds' type."""
 
     def number(text: str) -> Number:

@@ -120,7 +120,7 @@ def under_load(program: Path, members: Members, rate: int, seconds: float) -> Fi
     )
     after = members.thread_cpu_us()
     # The load generator is the only child process that has exited meanwhile.
-    _, _, user_s, system_s, elapsed_s = map(operator.sub, os.times(), times_before)
+    _, _, user_s, system_s, elapsed_s = map(operator.sub, os.times(), times_before, strict=True)
     extra = report["extra"]
     if extra["events_missing"]:
         raise LoadError(f"{extra['events_missing']:.0f} watch events were not delivered")

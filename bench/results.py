@@ -8,11 +8,8 @@ import statistics
 from collections.abc import Iterable, Sequence
 from dataclasses import asdict, dataclass, field, replace
 from pathlib import Path
-from typing import TypeVar
 
 from bench.ratios import Ratio, median_ratio, number
-
-T = TypeVar("T")
 
 Figures = dict[str, float]
 """By name and unit. An int is a count, such as of lost leases. Infinity is a timeout."""
@@ -40,7 +37,7 @@ class Result:
         path.write_text(json.dumps(rounded, indent=1) + "\n")
 
     def without(self, server: str) -> Result:
-        def others(by_server: dict[str, T]) -> dict[str, T]:
+        def others[T](by_server: dict[str, T]) -> dict[str, T]:
             return {name: value for name, value in by_server.items() if name != server}
 
         return replace(self, releases=others(self.releases), rounds=list(map(others, self.rounds)))

@@ -19,7 +19,7 @@ from random import Random
 
 from tests.support.certificates import Certificates
 from tests.support.servers import Server, is_healthy
-from tests.support.waiting import in_time, wait_until
+from tests.support.waiting import wait_until
 
 from bench.arguments import between, run
 from bench.production import compare, new_server
@@ -77,7 +77,7 @@ async def resume(server: Server, client: Client, starts: list[int], kind: str) -
             watching.watch(*watched, start_revision=start)
             for watched, start in zip(ranges, starts, strict=True)
         )
-        await in_time(asyncio.gather(*map(first_event, watchers)), DEADLINE_S)
+        await asyncio.wait_for(asyncio.gather(*map(first_event, watchers)), DEADLINE_S)
         return {"time, s": time.monotonic() - began_s, "CPU, s": cpu_s(server)[0] - began_cpu_s}
 
 
@@ -94,7 +94,7 @@ async def catch_up(server: Server, events: int) -> Figures:
     async with Client([server.target]) as watching, AsyncExitStack() as stack:
         began_s, began_cpu_s = time.monotonic(), cpu_s(server)[0]
         watchers = (watching.watch(key, start_revision=1) for key in keys)
-        await in_time(asyncio.gather(*map(read, watchers)), DEADLINE_S)
+        await asyncio.wait_for(asyncio.gather(*map(read, watchers)), DEADLINE_S)
         return {"time, s": time.monotonic() - began_s, "CPU, s": cpu_s(server)[0] - began_cpu_s}
 
 

@@ -96,7 +96,7 @@ def free_client_ports() -> list[int]:
             port = stack.enter_context(socket.create_server(("127.0.0.1", 0))).getsockname()[1]
             try:
                 stack.enter_context(socket.create_server(("127.0.0.1", port + 1)))
-            except (OSError, OverflowError):
+            except OSError, OverflowError:
                 continue
             ports.append(port)
     return ports

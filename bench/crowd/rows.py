@@ -38,7 +38,7 @@ RENEWALS_TTL_S, RENEWALS_S, ROUND_TRIP_MS = 3600, 3, 30
 SERVED, LOST, UNKNOWN = "all served, s", "leases lost", "leases neither renewed nor lost"
 APPLIED_LATE = "puts applied after the last deadline, s"
 
-Measured = Generator[tuple[str, Figures], None, None]
+Measured = Generator[tuple[str, Figures]]
 """The figures of one or more rows, each as soon as it is known."""
 
 

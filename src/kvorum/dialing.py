@@ -15,12 +15,10 @@ from collections import deque
 from collections.abc import Callable, Coroutine, Iterable, Iterator
 from contextlib import contextmanager
 from functools import partial
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 from kvorum.resolving import look_up_host, socket_address
 from kvorum.threads import start_call
-
-T = TypeVar("T")
 
 STAGGER_S: Final = 0.25
 """The head start of each address of a host name over the next."""
@@ -107,7 +105,7 @@ async def open_transport(
         raise
 
 
-async def race(
+async def race[T](
     attempts: Iterable[Callable[[], Coroutine[Any, Any, T]]],
     stagger_s: float,
     discard: Callable[[T], object] = lambda _: None,
@@ -163,7 +161,7 @@ async def _connect(address: str, port: int, local_address: str) -> socket.socket
         # uvloop's `sock_connect` resolves the address again, in its thread pool, without its zone.
         try:
             sock.connect(target)
-        except (BlockingIOError, InterruptedError):
+        except BlockingIOError, InterruptedError:
             is_over = asyncio.Event()
             loop.add_writer(sock, is_over.set)
             try:

@@ -159,10 +159,10 @@ class PinnedPath(PosixPath):
             return self.directory.name.parent
         return self.inside(self.directory, os.path.dirname(self.entry))
 
-    def iterdir(self) -> Generator[Self, None, None]:
+    def iterdir(self) -> Generator[Self]:
         return (self / name for name in os.listdir(self))
 
-    def glob(self, pattern: str, **_: object) -> Generator[Self, None, None]:
+    def glob(self, pattern: str, **_: object) -> Generator[Self]:
         return (path for path in self.iterdir() if Path(path.name).match(pattern))
 
 

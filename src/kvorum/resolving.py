@@ -80,7 +80,7 @@ def is_host_name(text: str) -> bool:
 def _is_numeric(host: str) -> bool:
     try:
         return bool(_getaddrinfo(host, socket.AI_NUMERICHOST))
-    except (OSError, UnicodeError):
+    except OSError, UnicodeError:
         return False
 
 

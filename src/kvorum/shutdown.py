@@ -6,12 +6,9 @@ import asyncio
 import sys
 from collections.abc import Awaitable
 from contextlib import AbstractContextManager, nullcontext
-from typing import TypeVar
-
-T = TypeVar("T")
 
 
-async def run_to_completion(work: Awaitable[T]) -> T:
+async def run_to_completion[T](work: Awaitable[T]) -> T:
     """Wait for `work` although the caller is cancelled, and only then raise the cancellation.
 
     This is for a shutdown of several steps, which must end by itself. `asyncio.shield` is not

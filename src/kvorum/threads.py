@@ -12,9 +12,7 @@ from collections.abc import Callable, Hashable
 from concurrent.futures import Future, ThreadPoolExecutor
 from contextlib import suppress
 from threading import Thread
-from typing import Any, Final, TypeVar
-
-T = TypeVar("T")
+from typing import Any, Final
 
 THREADS_MAX: Final = 1024
 NO_THREAD: Final = "cannot start a thread; raise the limit on tasks (pids.max, ulimit -u) or memory"
@@ -24,7 +22,7 @@ if hasattr(os, "register_at_fork"):
     os.register_at_fork(after_in_child=_running.clear)  # the child does not have the threads
 
 
-def start_call(function: Callable[..., T], *arguments: Hashable) -> Future[T]:
+def start_call[T](function: Callable[..., T], *arguments: Hashable) -> Future[T]:
     """Call `function` in a new daemon thread, or join an equal call that is still running.
 
     So retries add no threads. The future cannot be cancelled, since others may wait for it too.

@@ -63,7 +63,7 @@ def measure_at_rest(churn: Churn, members: list[Server]) -> Figures:
     figures: Figures = {("metric series", member.name): count_series(member) for member in members}
 
     def sample() -> bool:
-        is_last = all(map(gt, map(count_collections, members), before))
+        is_last = all(map(gt, map(count_collections, members), before, strict=True))
         # Any work, also a scrape, takes some of the released pages back, so look in between.
         for _ in range(SAMPLES_PER_SCRAPE):
             sleep(SAMPLE_INTERVAL_S)

@@ -38,7 +38,7 @@ from tests.support.releases import (
     Release,
 )
 from tests.support.servers import free_port, is_healthy, server_environment, start_server
-from tests.support.waiting import in_time, wait_until
+from tests.support.waiting import wait_until
 
 Contents = dict[str, Any]
 
@@ -133,7 +133,7 @@ async def read_contents(endpoint: str, release: Release) -> Contents:
 
 
 def contents_at(endpoint: str, release: Release) -> Contents:
-    return asyncio.run(in_time(read_contents(endpoint, release), DEADLINE_S))
+    return asyncio.run(asyncio.wait_for(read_contents(endpoint, release), DEADLINE_S))
 
 
 def wait_while_running(is_done: Callable[[], object], process: subprocess.Popen[bytes]) -> None:

@@ -59,7 +59,7 @@ def run(server: Server, steps: Sequence[Step]) -> list[tuple[Step, object]]:
 def _run(server: Server, step: Step) -> object:
     try:
         return _listen(server, step) if isinstance(step, Listen) else _post(server, step)
-    except (TimeoutError, ConnectionError):
+    except TimeoutError, ConnectionError:
         return "no answer"
 
 

@@ -74,7 +74,7 @@ def test_member_promote_is_forwarded_by_a_member_that_only_verifies(
         cluster.move_leader(1)
         with closing(Target(cluster.targets[0])) as follower:
             follower.prepare()
-            token = jwt.encode({"username": "root", "revision": 999}, key, "ES256")
+            token = jwt.encode({"username": "root", "revision": 999}, jwt.Key.load(key, "ES256"))
             promote = step("Cluster/MemberPromote", rpc.MemberPromoteRequest(ID=12))
             # Only the leader looks the member up, after it has accepted the token.
             assert follower.answer(promote, token) == "NOT_FOUND: etcdserver: member not found"

@@ -100,7 +100,9 @@ def test_user_added_through_the_gateway_without_options_can_log_in(tmp_path: Pat
         with closing(Target(server.target)) as target:
             target.prepare()
             token = target.token("web")
-            forged = jwt.encode({"username": "root", "revision": 99}, b"x" * 32, "HS256")
+            forged = jwt.encode(
+                {"username": "root", "revision": 99}, jwt.Key.load(b"x" * 32, "HS256")
+            )
             assert target.answer(get(b"a1"), token) == DENIED
             for invalid in (forged, token[:-4]):
                 assert target.answer(get(b"a1"), invalid) == BAD_TOKEN

@@ -49,7 +49,7 @@ def accepts(port: int, certificates: Certificates, offer: str) -> bool:
     with socket.create_connection(("127.0.0.1", port), READY_DEADLINE_S) as plain:
         try:
             context.wrap_socket(plain, server_hostname="localhost").close()
-        except (ssl.SSLError, ConnectionResetError):
+        except ssl.SSLError, ConnectionResetError:
             return False
     return True
 

@@ -102,7 +102,7 @@ def verdicts_on_clients(batch: Batch, command: list[str]) -> list[bool]:
                 with context.wrap_socket(plain) as secured:
                     secured.sendall(b"GET /version HTTP/1.0\r\n\r\n")
                     return b" 200 " in secured.recv(100)
-            except (ssl.SSLError, ConnectionError):
+            except ssl.SSLError, ConnectionError:
                 return False
 
     def is_ready() -> bool:
@@ -135,7 +135,7 @@ def verdicts_on_peers(batch: Batch, command: list[str]) -> list[bool]:
                                 return request.startswith(b"GET ")
                     except TimeoutError:
                         timeouts += 1
-                    except (ssl.SSLEOFError, ssl.SSLZeroReturnError, ConnectionError):
+                    except ssl.SSLEOFError, ssl.SSLZeroReturnError, ConnectionError:
                         continue
                     except ssl.SSLError:
                         return False

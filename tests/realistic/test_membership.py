@@ -1,7 +1,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Coroutine
-from typing import Any, TypeVar
+from typing import Any
 
 import pytest
 
@@ -13,16 +13,14 @@ from tests.support.waiting import wait_until
 
 pytestmark = pytest.mark.extended
 
-T = TypeVar("T")
 
-
-def when_accepted(load: Load, change: Callable[[], Coroutine[Any, Any, T]]) -> T:
+def when_accepted[T](load: Load, change: Callable[[], Coroutine[Any, Any, T]]) -> T:
     """Repeat a change until the members have been connected long enough, and have caught up."""
 
     def attempt() -> T | None:
         try:
             return load.call(change())
-        except (UnhealthyClusterError, LearnerNotReadyError):
+        except UnhealthyClusterError, LearnerNotReadyError:
             return None
 
     return wait_until(attempt, "the change is refused", interval_s=0.2)

@@ -9,7 +9,6 @@ from collections.abc import Callable, Iterator
 from functools import cache
 from graphlib import TopologicalSorter
 from pathlib import Path
-from typing import TypeVar
 
 import pytest
 
@@ -20,7 +19,6 @@ SOURCE = ROOT / "src" / "kvorum"
 FILE_LINES_MAX = 600
 FUNCTION_LINES_MAX = 70
 
-T = TypeVar("T")
 
 NETWORK_CALLS = {
     *(
@@ -54,7 +52,7 @@ def name_of(path: Path) -> str:
     return path.relative_to(SOURCE).as_posix()
 
 
-def violations(rule: Callable[[Path], T]) -> dict[str, T]:
+def violations[T](rule: Callable[[Path], T]) -> dict[str, T]:
     """Return the violations of a rule, by file."""
     assert FILES
     return {name_of(path): found for path in FILES if (found := rule(path))}

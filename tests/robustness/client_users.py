@@ -144,7 +144,7 @@ class User:
         lock = self.etcd.lock(LOCK, ttl_s=LOCK_TTL_S, timeout_s=self._rng.choice([0, 0.5, 10, 10]))
         try:
             hold = await self.call(lock.acquire)
-        except (LockTimeoutError, LockLostError, LeaseNotFoundError, UnavailableError):
+        except LockTimeoutError, LockLostError, LeaseNotFoundError, UnavailableError:
             return
         record.counts["acquisitions"] += 1
         record.holders.add(hold)

@@ -19,7 +19,6 @@ from kvorum.ops.local.cluster import LocalCluster
 from kvorum.tls.pem import read_certs
 from kvorum.tls.rotation import Rotation
 from tests.support.servers import free_port
-from tests.support.waiting import in_time
 
 ROUNDS = int(os.environ.get("KVORUM_ROTATIONS", "3"))
 WRITERS = 10
@@ -50,7 +49,7 @@ class Load:
         """Return when so many more writes are done."""
         self._awaited = self.done + count
         self._reached.clear()
-        await in_time(self._reached.wait(), STEP_S_MAX)
+        await asyncio.wait_for(self._reached.wait(), STEP_S_MAX)
 
     def _count(self) -> None:
         self.done += 1

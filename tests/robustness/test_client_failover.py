@@ -9,7 +9,6 @@ import asyncio
 import contextlib
 import time
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
-from typing import TypeVar
 
 import pytest
 
@@ -31,7 +30,6 @@ WAIT_S = 60.0
 PAUSE_S = 0.05
 SLACK_S = 14.0
 """For a machine that is busy; half of what it would take if nobody pinged."""
-T = TypeVar("T")
 
 
 @pytest.fixture
@@ -107,7 +105,7 @@ async def test_watch_delivers_each_event_once_while_members_die(cluster: Cluster
     assert revisions == list(range(2, newest + 1))
 
 
-async def retry_reconfiguration(change: Callable[[], Awaitable[T]]) -> T:
+async def retry_reconfiguration[T](change: Callable[[], Awaitable[T]]) -> T:
     """Ask for a change until it is made: members that have just met each other refuse it."""
     async with asyncio.timeout(WAIT_S):
         while True:

@@ -49,7 +49,7 @@ def is_answered(server: Server, certificates: Certificates, *, shown: bool = Tru
         context.load_cert_chain(*certificates.client)
     try:
         return server.request("/health", tls=context).status == 200
-    except (OSError, http.client.HTTPException):
+    except OSError, http.client.HTTPException:
         return False
 
 

@@ -51,7 +51,7 @@ from tests.support.params import extended
 from tests.support.programs import run_python, start_program
 from tests.support.servers import start_server
 from tests.support.small_disk import small_disk
-from tests.support.waiting import async_wait_until, in_time, wait_until
+from tests.support.waiting import async_wait_until, wait_until
 
 
 async def has_hash_of(member: Client, snapshot: Path) -> Verdict:
@@ -295,7 +295,7 @@ async def test_backup_service_stops_despite_hanging_store(
             await client.kv.put(b"key", b"value")
             await async_wait_until(lambda: bool(list(place.rglob("*.segment"))))
             ending.set()
-            await in_time(running, DEADLINE_S)
+            await asyncio.wait_for(running, DEADLINE_S)
     assert "lacks the last changes" in figures.last_error
     store.well.set()
 

@@ -62,7 +62,7 @@ def responds(url: str, pair: Pair | None = None) -> bool:
         try:
             connection.request("GET", "/version")
             return b"etcdserver" in connection.getresponse().read()
-        except (OSError, HTTPException):
+        except OSError, HTTPException:
             return False
 
 

@@ -20,7 +20,7 @@ class _Suspensions:
         self._work, self._number, self._how = work, number, how
         self.count = 0
 
-    def __await__(self) -> Generator[Any, None, None]:
+    def __await__(self) -> Generator[Any]:
         task, error = asyncio.current_task(), None
         cancel = (lambda one: one.cancel()) if self._how == "once" else cancel_repeatedly
         while True:

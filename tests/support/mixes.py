@@ -367,5 +367,5 @@ async def _cluster_version(member: Process) -> str:
     try:
         response = await asyncio.to_thread(http_request, target, "/version", timeout_s=CALL_S)
         return str(json.loads(response.body)["etcdcluster"])
-    except (OSError, ValueError):
+    except OSError, ValueError:
         return ""

@@ -189,7 +189,7 @@ class Proxy:
             self._tasks.add(task)
             try:
                 await self._serve(target, reader, writer)
-            except (OSError, asyncio.IncompleteReadError, asyncio.LimitOverrunError):
+            except OSError, asyncio.IncompleteReadError, asyncio.LimitOverrunError:
                 pass
             except asyncio.CancelledError:
                 pass  # `reset_all` or the end

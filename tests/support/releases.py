@@ -64,7 +64,7 @@ class Release:
 def _check_out(commit: str, folder: Path) -> None:
     try:
         archive = subprocess.check_output(["git", "-C", ROOT, "archive", commit])
-    except (OSError, subprocess.CalledProcessError):
+    except OSError, subprocess.CalledProcessError:
         pytest.skip(f"needs a git clone whose history has the release {commit[:7]}")
     CHECKOUTS.mkdir(parents=True, exist_ok=True)
     with tempfile.TemporaryDirectory(dir=CHECKOUTS) as partial:

@@ -322,7 +322,7 @@ def is_healthy(port: int, *, host: str = "127.0.0.1", timeout_s: float = 5.0) ->
     try:
         body = http_request(f"{host}:{port}", "/health", timeout_s=timeout_s).body
         return bool(json.loads(body).get("health") == "true")
-    except (OSError, http.client.HTTPException, ValueError):
+    except OSError, http.client.HTTPException, ValueError:
         return False
 
 

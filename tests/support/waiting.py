@@ -5,10 +5,9 @@ from __future__ import annotations
 import asyncio
 import inspect
 import time
-from collections.abc import Awaitable, Callable, Iterator
-from typing import Any, TypeVar
+from collections.abc import Callable, Iterator
+from typing import Any
 
-T = TypeVar("T")
 Message = str | Callable[[], object]
 
 TIMEOUT_S = 60.0
@@ -16,7 +15,7 @@ FIRST_PAUSE_S = 0.001
 PAUSE_S_MAX = 0.05
 
 
-def wait_until(
+def wait_until[T](
     condition: Callable[[], T | None],
     message: Message = "",
     *,
@@ -64,9 +63,3 @@ def _pauses(
         pause_s = min(1.5 * pause_s, PAUSE_S_MAX)
     detail = message() if callable(message) else message
     raise AssertionError(f"timed out after {timeout_s:g} s: {detail or condition}")
-
-
-async def in_time(awaitable: Awaitable[T], timeout_s: float) -> T:
-    """Like `asyncio.wait_for`, but never loses a cancellation, as that does before Python 3.12."""
-    async with asyncio.timeout(timeout_s):
-        return await awaitable

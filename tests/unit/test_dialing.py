@@ -21,7 +21,7 @@ from kvorum.embed.discovery_registry import Registered
 from kvorum.embed.discovery_v2 import V2Discovery
 from kvorum.peer.http import PeerConnection, PeerHttpError
 from tests.support.dns import Zone, black_hole
-from tests.support.waiting import TIMEOUT_S, in_time
+from tests.support.waiting import TIMEOUT_S
 
 BODY = b'{"node": {}}'
 
@@ -59,7 +59,7 @@ def test_many_silent_addresses_do_not_hide_the_last(
     with ExitStack() as stack, asyncio.Runner(loop_factory=new_loop) as runner:
         for address in silent:
             stack.enter_context(black_hole(address, port))
-        with runner.run(in_time(dial_tcp("a.test", port), TIMEOUT_S)) as sock:
+        with runner.run(asyncio.wait_for(dial_tcp("a.test", port), TIMEOUT_S)) as sock:
             assert sock.getpeername() == ("127.0.0.1", port)
 
 
@@ -74,7 +74,7 @@ def test_cancelled_open_reports_the_lost_connection(new_loop, iterations):
             await asyncio.sleep(0)
         if not opening.cancel():
             opening.result()[0].abort()
-        return await in_time(reader.read(), TIMEOUT_S)
+        return await asyncio.wait_for(reader.read(), TIMEOUT_S)
 
     ours, theirs = socket.socketpair()
     with theirs, asyncio.Runner(loop_factory=new_loop) as runner:

@@ -76,7 +76,7 @@ class KeyPair:
             signature = encode_dss_signature(r, s)
         try:
             self._public.verify(signature, message, *self._verifying)
-        except (InvalidSignature, ValueError):
+        except InvalidSignature, ValueError:
             return False
         return True
 

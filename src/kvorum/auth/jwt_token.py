@@ -127,7 +127,7 @@ def _object(segment: bytes) -> Mapping[str, Any]:
     text = _decode(segment).decode(errors="replace")
     try:
         value = json.loads(text, parse_int=_finite, parse_float=_finite, parse_constant=_finite)
-    except (ValueError, RecursionError):
+    except ValueError, RecursionError:
         value = None
     if not isinstance(value, dict):
         raise ValueError("token is malformed: a segment is not a JSON object")

@@ -14,11 +14,11 @@ from __future__ import annotations
 
 from bisect import bisect_right
 from collections.abc import Iterable, Iterator
-from typing import TypeAlias, final
+from typing import final
 
 from kvorum.proto.ranges import EVERYTHING_AFTER
 
-Place: TypeAlias = tuple[bool, bytes]
+type Place = tuple[bool, bytes]
 """A comparable key. The empty key sorts last."""
 
 

@@ -11,7 +11,7 @@ from __future__ import annotations
 
 import re
 from binascii import a2b_base64
-from typing import TYPE_CHECKING, Final, TypeVar, final
+from typing import TYPE_CHECKING, Final, final
 
 from google.protobuf.message import DecodeError as ProtobufDecodeError
 
@@ -64,7 +64,6 @@ if TYPE_CHECKING:
     )
     from kvorum.storage.backend import Backend
 
-_Row = TypeVar("_Row", User, Role)
 
 ROOT: Final = b"root"
 """The name of the superuser and of its role."""
@@ -387,7 +386,7 @@ def _is_same_range(permission: Permission, key: bytes, range_end: bytes) -> bool
     return (permission.key, permission.range_end) == (key, range_end)
 
 
-def _parsed(kind: type[_Row], row: bytes) -> _Row:
+def _parsed[Row: (User, Role)](kind: type[Row], row: bytes) -> Row:
     """Parse a row. Raises CorruptionError."""
     try:
         return kind.FromString(row)

@@ -5,13 +5,11 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Awaitable, Callable, Coroutine
 from contextlib import suppress
-from typing import Any, Generic, Literal, TypeVar
+from typing import Any, Literal
 
 from kvorum.client.calls.classify import Kind, kind_of
 from kvorum.client.errors import CRASHED, ClientClosedError, DeadlineExceededError
 from kvorum.errors import Code, StatusError, WireError
-
-T = TypeVar("T")
 
 
 def spawn(
@@ -46,7 +44,7 @@ async def stop(*tasks: asyncio.Future[Any] | None) -> None:
     await asyncio.gather(*own, return_exceptions=True)
 
 
-async def result_of(task: asyncio.Task[T]) -> T:
+async def result_of[T](task: asyncio.Task[T]) -> T:
     """Wait for a task of the client, which goes on if the caller is cancelled."""
     await asyncio.wait([task])
     if task.cancelled():
@@ -54,7 +52,7 @@ async def result_of(task: asyncio.Task[T]) -> T:
     return task.result()
 
 
-async def race(slow: Awaitable[T], others: Awaitable[T]) -> T:
+async def race[T](slow: Awaitable[T], others: Awaitable[T]) -> T:
     """Return the first response to a slow attempt or to the attempts after it.
 
     Raises:
@@ -78,7 +76,7 @@ async def race(slow: Awaitable[T], others: Awaitable[T]) -> T:
         await stop(*tasks)
 
 
-class PerLoop(Generic[T]):
+class PerLoop[T]:
     """One object for each event loop: a second `asyncio.run` and a forked child get their own."""
 
     def __init__(self, new: Callable[[], T]) -> None:

@@ -90,7 +90,7 @@ class KV(Service):
 
     async def range_stream(
         self, request: RangeRequest, *, timeout_s: float | None = None
-    ) -> AsyncGenerator[RangeResponse, None]:
+    ) -> AsyncGenerator[RangeResponse]:
         """Stream a range in chunks, all at one revision. Requires etcd 3.7 or later.
 
         The last chunk also carries the header, `more` and `count`. To stop early, close the

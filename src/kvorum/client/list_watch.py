@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Callable
 from operator import itemgetter
-from typing import TYPE_CHECKING, Generic, TypeVar
+from typing import TYPE_CHECKING
 
 from kvorum.client.background import result_of, stop
 from kvorum.client.calls.call import Timeout
@@ -22,13 +22,11 @@ if TYPE_CHECKING:
     from kvorum.client.client import Client
 
 
-VersionT = TypeVar("VersionT", bound=Version)
-
-Difference = list[tuple[bytes, VersionT | None, KeyValue | None]]
+type Difference[VersionT: Version] = list[tuple[bytes, VersionT | None, KeyValue | None]]
 """For each key that has changed, in key order: what was kept of it, and what the store has."""
 
 
-class ListWatch(Generic[VersionT]):
+class ListWatch[VersionT: Version]:
     """The keys of a range. The owner calls `receive`, and at once passes each event to `apply`.
 
     The range is listed again after a compaction, and if the watcher or its `ResumeChecks` find that

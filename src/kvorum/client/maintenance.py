@@ -165,7 +165,7 @@ class Maintenance(Service):
 
     async def snapshot(
         self, endpoint: str | None = None, *, timeout_s: float | None = None
-    ) -> AsyncGenerator[SnapshotPart, None]:
+    ) -> AsyncGenerator[SnapshotPart]:
         """Stream a snapshot: a member's database followed by its SHA-256.
 
         The client checks that no chunk is missing, but does not verify the SHA-256. To stop early,

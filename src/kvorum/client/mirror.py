@@ -26,7 +26,7 @@ class Mirror:
         self.revision = revision
         """The revision that the keys are read at, or 0 until it is known."""
 
-    async def pages(self) -> AsyncGenerator[list[KeyValue], None]:
+    async def pages(self) -> AsyncGenerator[list[KeyValue]]:
         """Yield all keys under the prefix, in pages."""
         start = self._prefix or EVERYTHING_AFTER
         pages = Pages(self._client, start, self._end, self.revision, None)

@@ -10,13 +10,12 @@ docs/facts/peer.md, "Configuration changes".
 from __future__ import annotations
 
 from dataclasses import dataclass
-from typing import Any, TypeVar
+from typing import Any
 
 from kvorum.errors import DecodeError
 from kvorum.golang import json as gojson
 
 _ID_MAX = 2**64 - 1
-_T = TypeVar("_T")
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -79,7 +78,7 @@ def _member_id(value: Any) -> int:
     return value
 
 
-def _typed(record: dict[str, Any], key: str, kind: type[_T], default: _T) -> _T:
+def _typed[T](record: dict[str, Any], key: str, kind: type[T], default: T) -> T:
     value = record.get(key)
     if value is None:
         return default

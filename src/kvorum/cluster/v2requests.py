@@ -44,7 +44,7 @@ def read(request: Request) -> Attributes | Version | None:
             )
         if request.Path == _VERSION:
             return parse_version(request.Val)
-    except (ValueError, KeyError, TypeError, ConfigError):
+    except ValueError, KeyError, TypeError, ConfigError:
         return None
     return None
 

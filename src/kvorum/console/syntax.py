@@ -44,7 +44,7 @@ class _Worker:
             process.stdin.write(f"{json.dumps(request)}\n".encode())
             process.stdin.flush()
             return json.loads(process.stdout.readline())
-        except (OSError, ValueError):
+        except OSError, ValueError:
             self._stop()
             return None
 

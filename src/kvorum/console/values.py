@@ -82,7 +82,7 @@ class Value:
     def _json(self) -> Any:
         try:
             document = json.loads(self.data.decode())
-        except (ValueError, RecursionError):
+        except ValueError, RecursionError:
             return None
         return document if isinstance(document, dict | list) else None
 

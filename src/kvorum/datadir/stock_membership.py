@@ -240,7 +240,7 @@ def _change(cluster: Cluster, change: ConfChange) -> None:
     """Apply a configuration change. An invalid one was a no-op in the cluster too."""
     try:
         cluster.validate(change)
-    except (WireError, DecodeError):
+    except WireError, DecodeError:
         return
     cluster.apply(change)
 

@@ -12,7 +12,6 @@ from collections.abc import Callable
 from dataclasses import dataclass, field
 from functools import partial
 from pathlib import Path
-from typing import TypeVar
 
 from google.protobuf.message import DecodeError as ProtobufDecodeError
 
@@ -30,7 +29,6 @@ from kvorum.wal.records import ENTRY, METADATA, SNAPSHOT, STATE
 from kvorum.wal.segments import all_segments, is_locked, list_segments
 
 _Report = Callable[[Path, str], None]
-_T = TypeVar("_T")
 
 
 def verify_data_dir(data_dir: Path, wal_dir: Path | None = None) -> list[str]:
@@ -88,7 +86,7 @@ def _require_idle_wal(wal_dir: Path) -> None:
             )
 
 
-def _attempt(act: Callable[[], _T], path: Path, report: _Report) -> _T | None:
+def _attempt[T](act: Callable[[], T], path: Path, report: _Report) -> T | None:
     """Return the result of `act`, or report the corruption that it finds and return None."""
     try:
         return act()

@@ -16,7 +16,7 @@ import asyncio
 from collections.abc import Callable, Sequence
 from contextlib import closing
 from functools import partial
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 from kvorum.cluster.bootstrap import Bootstrap, Joining, bootstrap
 from kvorum.cluster.ids import bootstrap_member_id, hex_id
@@ -43,7 +43,6 @@ from kvorum.server.interfaces.peers import PeerError
 from kvorum.threads import start_call
 from kvorum.wal import exists
 
-T = TypeVar("T")
 UrlsKey = Callable[[Sequence[str]], frozenset[str]]
 """Maps peer URLs to a value that is equal for two spellings of the same addresses."""
 
@@ -141,7 +140,7 @@ async def _configured_members(config: Config, log: Logger) -> InitialMembers:
     return initial_cluster(config)
 
 
-async def _resolving(work: Callable[[], T]) -> T:
+async def _resolving[T](work: Callable[[], T]) -> T:
     """Run `work`, which blocks on DNS lookups, without delaying a shutdown."""
     return await asyncio.wrap_future(start_call(work))
 
@@ -269,7 +268,7 @@ def _resolved(url: str) -> str:
     host, _, port = address.rpartition(":")
     try:
         return f"{scheme}://{resolve(host.strip('[]'), int(port))}"
-    except (OSError, ValueError):
+    except OSError, ValueError:
         return url
 
 

@@ -10,7 +10,6 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Awaitable, Callable
-from typing import TypeVar
 
 from kvorum.client.calls.retry import exponential_delays
 from kvorum.cluster.bootstrap import bootstrap
@@ -23,8 +22,6 @@ from kvorum.embed.discovery_v2 import V2Discovery
 from kvorum.embed.discovery_v3 import V3Discovery
 from kvorum.errors import ConfigError, UnavailableError
 from kvorum.logs.logger import Logger
-
-T = TypeVar("T")
 
 RETRY_S, RETRY_S_MAX = 1.0, 16.0
 """Initial and maximum exponential backoff for reaching the discovery service."""
@@ -81,7 +78,7 @@ async def _register_and_wait(service: DiscoveryService, own: Registered, log: Lo
             log.warn("the watch on the discovery service ended", error=error)
 
 
-async def _retry(attempt: Callable[[], Awaitable[T]], log: Logger) -> T:
+async def _retry[T](attempt: Callable[[], Awaitable[T]], log: Logger) -> T:
     """Retry `attempt` with backoff until the service is reachable."""
     delays = exponential_delays(RETRY_S, RETRY_S_MAX)
     while True:

@@ -83,7 +83,7 @@ class V2Discovery:
             named = [
                 (str(node["key"]).rpartition("/")[2], str(node.get("value"))) for node in members
             ]
-        except (AttributeError, KeyError, TypeError, ValueError):
+        except AttributeError, KeyError, TypeError, ValueError:
             raise self._bad_endpoint() from None
         return Registry(
             size_of(str(_node(size).get("value"))),

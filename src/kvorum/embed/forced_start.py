@@ -69,5 +69,5 @@ async def _is_running(member: Member, cluster_id: int, queries: HttpPeerApiClien
     try:
         async with asyncio.timeout(PEER_QUERY_TIMEOUT_S):
             return (await queries.members(member.peer_urls))[0] == cluster_id
-    except (PeerError, TimeoutError):
+    except PeerError, TimeoutError:
         return False

@@ -13,11 +13,11 @@ from kvorum.client.calls.retry import Deadline
 from kvorum.client.errors import ClientClosedError, DeadlineExceededError
 from kvorum.errors import TransientError
 from kvorum.facade.resource import Context, Resource, check_callback, log, notify
-from kvorum.facade.values import Data, Event, T
+from kvorum.facade.values import Data, Event
 from kvorum.proto.kv_pb2 import KeyValue
 
 
-class AsyncCache(Resource, Mapping[T, T]):
+class AsyncCache[T: str | bytes = str](Resource, Mapping[T, T]):
     """A read-only mapping of the keys under a prefix, which a watch keeps up to date.
 
     Reads send no request, and may be stale during an outage. Once the cache can no longer be

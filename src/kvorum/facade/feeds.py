@@ -5,22 +5,28 @@ from __future__ import annotations
 import asyncio
 from collections import deque
 from itertools import groupby
-from typing import Generic, NamedTuple
+from typing import NamedTuple
 
 from kvorum.client import Client, DeadlineExceededError, Watcher, prefix_range
 from kvorum.client.calls.call import DEFAULT
 from kvorum.client.calls.retry import Deadline
 from kvorum.client.concurrency.queue import is_waiter, queue_prefix
 from kvorum.client.history import KnownHistory
-from kvorum.client.list_watch import Difference, ListWatch, VersionT, detached, is_recoverable
+from kvorum.client.list_watch import (
+    Difference,
+    ListWatch,
+    detached,
+    is_recoverable,
+)
+from kvorum.client.resume_checks import Version
 from kvorum.errors import NoLeaderError, WireError
 from kvorum.facade.resource import Context, log
-from kvorum.facade.values import Event, T
+from kvorum.facade.values import Event
 from kvorum.proto.kv_pb2 import KeyValue
 from kvorum.proto.rpc_pb2 import WatchResponse
 
 
-class Feed(Generic[T]):
+class Feed[T: str | bytes = str]:
     """The base of the sources. One that was stopped can be started again."""
 
     def __init__(self, context: Context[T], keys: tuple[bytes, bytes], prev_value: bool) -> None:
@@ -51,7 +57,7 @@ class Feed(Generic[T]):
         return self._codec.events(response)
 
 
-class ChangeFeed(Feed[T]):
+class ChangeFeed[T: str | bytes = str](Feed[T]):
     """The changes from a revision on. It raises if some are lost."""
 
     watcher: Watcher | None = None
@@ -107,7 +113,7 @@ class ChangeFeed(Feed[T]):
         self._retry = None
 
 
-class _ListFeed(Feed[T], Generic[VersionT, T]):
+class _ListFeed[VersionT: Version, T: str | bytes](Feed[T]):
     """The base of the sources that begin with a list."""
 
     def __init__(self, context: Context[T], keys: tuple[bytes, bytes], prev_value: bool) -> None:
@@ -147,7 +153,7 @@ class _Version(NamedTuple):
     """Kept only for `Event.prev_value`."""
 
 
-class InitialFeed(_ListFeed[_Version, T]):
+class InitialFeed[T: str | bytes = str](_ListFeed[_Version, T]):
     """The existing keys, and then their changes."""
 
     def convert(self, response: WatchResponse) -> list[Event[T]]:
@@ -178,7 +184,7 @@ class InitialFeed(_ListFeed[_Version, T]):
         self.events.extend(events)
 
 
-class LeaderFeed(_ListFeed[KeyValue, T]):
+class LeaderFeed[T: str | bytes = str](_ListFeed[KeyValue, T]):
     """An election as if it were one key, whose value is the leader's."""
 
     def __init__(self, context: Context[T], name: bytes) -> None:
@@ -216,7 +222,7 @@ class LeaderFeed(_ListFeed[KeyValue, T]):
         return [Event(decode(self._name), value, leader is None, self._source.revision)]
 
 
-def range_feed(
+def range_feed[T: str | bytes](
     context: Context[T],
     keys: tuple[bytes, bytes],
     initial: bool,

@@ -92,7 +92,7 @@ class AsyncRegistration(Resource):
                 problem = "the key is gone"
             except ClientClosedError:
                 raise
-            except (LeaseNotFoundError, SessionExpiredError):
+            except LeaseNotFoundError, SessionExpiredError:
                 self._started(self._keep_alive).cancel()  # a renewal may not have noticed yet
                 problem = "its lease has ended"
             except WireError as error:  # even a missing permission may be granted again

@@ -7,21 +7,19 @@ import inspect
 import logging
 from collections.abc import AsyncIterator, Awaitable, Callable, Generator
 from contextlib import asynccontextmanager
-from typing import Any, Generic, Self, TypeVar
+from typing import Any, Self
 
 from kvorum.client import Client, ClientClosedError
 from kvorum.client.background import PerLoop, result_of
 from kvorum.client.calls.process import process_key
 from kvorum.client.calls.retry import checked_timeout
 from kvorum.errors import WireError
-from kvorum.facade.values import Codec, T
-
-R = TypeVar("R")
+from kvorum.facade.values import Codec
 
 log = logging.getLogger("kvorum.client")
 
 
-class Context(Generic[T]):
+class Context[T: str | bytes = str]:
     """The state of one `AsyncEtcd`."""
 
     def __init__(self, client: Client, codec: Codec[T]) -> None:
@@ -55,7 +53,7 @@ class Context(Generic[T]):
                     yield
                 finally:
                     waits.discard(limit)
-        except (TimeoutError, WireError):
+        except TimeoutError, WireError:
             if not self.is_closed:
                 raise
             raise ClientClosedError from None
@@ -110,7 +108,7 @@ class Resource:
         """Return the client's reference, by which the resource lives on if its caller drops it."""
         return lambda: self
 
-    def _started(self, state: R | None) -> R:
+    def _started[R](self, state: R | None) -> R:
         if state is None:
             raise RuntimeError(f"{type(self).__name__} has not started: use await or async with")
         return state
@@ -144,7 +142,7 @@ def check_function(name: str, function: object) -> None:
         raise TypeError(f"{name} must be callable, not {type(function).__name__}")
 
 
-async def notify(callback: Callable[[R], object], argument: R) -> None:
+async def notify[R](callback: Callable[[R], object], argument: R) -> None:
     """Call a function or a coroutine function, and log its exception."""
     task = asyncio.current_task()
     try:

@@ -3,14 +3,12 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import Any, Generic, Protocol, TypeVar
+from typing import Any, Protocol
 
 from kvorum.client import txn
-from kvorum.facade.values import Codec, Data, Entries, T, TransactionResult
+from kvorum.facade.values import Codec, Data, Entries, TransactionResult
 from kvorum.proto.ranges import prefix_range
 from kvorum.proto.rpc_pb2 import Compare, RequestOp, TxnRequest, TxnResponse
-
-V = TypeVar("V")
 
 
 class HasId(Protocol):
@@ -28,7 +26,7 @@ def lease_id(lease: HasId | int | None) -> int:
     return lease.id
 
 
-class Field(Generic[V]):
+class Field[V]:
     """A field of a key, to compare with `==`, `!=`, `<` or `>`."""
 
     def __init__(self, compare: Callable[[txn.Relation, V], Compare]) -> None:
@@ -118,7 +116,7 @@ def check_reads(request: TxnRequest, *, is_nested: bool = False) -> None:
             raise ValueError("the result cannot hold the reads of a nested transaction")
 
 
-def read_result(
+def read_result[T: str | bytes](
     codec: Codec[T], request: TxnRequest, response: TxnResponse
 ) -> TransactionResult[T]:
     result: TransactionResult[T] = TransactionResult(

@@ -6,17 +6,17 @@ import asyncio
 import weakref
 from collections.abc import Callable
 from contextlib import suppress
-from typing import Generic, Self
+from typing import Self
 
 from kvorum.client import Watcher
 from kvorum.client.background import spawn, stop
 from kvorum.client.calls.process import process_key
 from kvorum.facade.feeds import Feed
 from kvorum.facade.resource import Context, Resource, check_callback, log, notify, wait_at_most
-from kvorum.facade.values import Event, T
+from kvorum.facade.values import Event
 
 
-class AsyncWatch(Resource, Generic[T]):
+class AsyncWatch[T: str | bytes = str](Resource):
     """An iterator over changes, each delivered once and in order.
 
     Iteration ends when the watch is cancelled. It raises if events are lost, most often
@@ -130,7 +130,7 @@ class AsyncWatch(Resource, Generic[T]):
             log.error("watch of %r has ended: %s", self._feed.keys[0], error)
 
 
-def _stop_feed(context: Context[T], feed: Feed[T]) -> asyncio.Task[None] | None:
+def _stop_feed[T: str | bytes](context: Context[T], feed: Feed[T]) -> asyncio.Task[None] | None:
     feed.events.clear()
     if (recovery := feed.stop()) is None:
         return None

@@ -10,9 +10,7 @@ Source: pattern-defeating quicksort (Peters, 2021) with the parameters of Go 1.1
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable
-from typing import Final, TypeVar
-
-T = TypeVar("T")
+from typing import Final
 
 _INSERTION_MAX: Final = 12
 _LONG: Final = 50
@@ -22,7 +20,7 @@ _NINTHER_INVERSIONS: Final = 12
 _UINT64: Final = 2**64 - 1
 
 
-def go_sorted(items: Iterable[T], key: Callable[[T], bytes]) -> list[T]:
+def go_sorted[T](items: Iterable[T], key: Callable[[T], bytes]) -> list[T]:
     """Return the items sorted by `key`, with ties in the order that Go leaves them in."""
     given = list(items)
     sorter = _Sorter([key(item) for item in given])

@@ -117,7 +117,7 @@ class LineQueue:
     def _try_write(self, batch: list[bytes]) -> bool:
         try:
             self._destination.write(b"".join(batch))
-        except (OSError, MemoryError):
+        except OSError, MemoryError:
             return False
         return True
 

@@ -62,7 +62,7 @@ def parse_rotation(text: str) -> Rotation:
     """
     try:
         document = json.loads(text)
-    except (ValueError, RecursionError):
+    except ValueError, RecursionError:
         raise ConfigError(
             f"improperly formatted log rotation config: {whole_fault(text)}"
         ) from None

@@ -24,7 +24,7 @@ from kvorum.proto.rpc_pb2 import Compare, RangeRequest, TxnRequest
 WRITE_KEYS_MAX: Final = 1_000_000
 """Work (see `mvcc.work`) that the reads of a writing transaction may take: 0.5 to 1 s."""
 
-_Steps = Generator[int, None, None]
+_Steps = Generator[int]
 """Each step yields the work that apply would do beyond what the step did."""
 
 

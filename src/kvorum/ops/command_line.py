@@ -27,5 +27,5 @@ def command_line_of(variables: bytes) -> list[str]:
     """Return a member's command line from its `/debug/vars`; empty if it is not there."""
     try:
         return [str(word) for word in json.loads(variables)["cmdline"]]
-    except (ValueError, KeyError, TypeError):
+    except ValueError, KeyError, TypeError:
         return []

@@ -81,7 +81,7 @@ def fetch(endpoint: str, path: str, tls: TlsOptions | None, *, verify: bool = Tr
     try:
         with closing(http_connection(endpoint, tls, verify=verify, timeout_s=TIMEOUT_S)) as opened:
             return _get(opened, path)[0]
-    except (OSError, http.client.HTTPException, ValueError):
+    except OSError, http.client.HTTPException, ValueError:
         return b""
 
 
@@ -109,7 +109,7 @@ def _responds_to_anonymous(url: str, protocol: str) -> bool | None:
                 # In TLS 1.3, the client's handshake ends before the server can reject it.
                 secure.sendall(_GREETINGS[protocol])
                 return bool(secure.recv(1))
-    except (OSError, ValueError):
+    except OSError, ValueError:
         return False if is_reached else None
 
 

@@ -4,14 +4,12 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Awaitable, Callable, Coroutine
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 from kvorum.clock import monotonic_s
 from kvorum.ops.errors import OperationError, ProgressCallback
 
 POLL_INTERVAL_S: Final = 0.25
-
-T = TypeVar("T")
 
 
 class WaitTimeoutError(OperationError):
@@ -22,7 +20,7 @@ class WaitTimeoutError(OperationError):
         self.reason = reason
 
 
-async def poll_until(
+async def poll_until[T](
     look: Callable[[], Awaitable[T | str]],
     timeout_s: float,
     failure: str,
@@ -43,7 +41,7 @@ async def poll_until(
     return seen
 
 
-async def race(*work: Coroutine[Any, Any, T]) -> T:
+async def race[T](*work: Coroutine[Any, Any, T]) -> T:
     """Return or raise the outcome of the first coroutine to finish; cancel and await the rest."""
     tasks = [asyncio.create_task(coroutine) for coroutine in work]
     try:

@@ -18,7 +18,7 @@ from collections.abc import Awaitable, Callable, Iterator, Sequence, Set
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass, field, replace
 from functools import partial
-from typing import Final, TypeVar
+from typing import Final
 
 from kvorum.errors import WireError
 from kvorum.ops.checks import Checks
@@ -49,8 +49,6 @@ DATA_LOSS: Final = "data-loss"
 TRANSFER_S_MAX: Final = 10.0
 REMOVAL_POLL_S: Final = 1.0
 _IN_STEP: Final = "in the step"
-
-T = TypeVar("T")
 
 
 @dataclass
@@ -413,7 +411,7 @@ class RollingOperation:
         """Say what state Ctrl-C leaves, and keep the last seen revision for the next run."""
         try:
             yield
-        except (KeyboardInterrupt, asyncio.CancelledError):
+        except KeyboardInterrupt, asyncio.CancelledError:
             down = "".join(f"{entry.label} may be down, and " for entry in self.journal.entries)
             self.invocation.report_progress(
                 f"interrupted: {down}the step '{text}' is unfinished. What has begun goes on, but"
@@ -438,7 +436,7 @@ async def find_loss(invocation: Invocation, view: ClusterView) -> RefusedError |
     return None
 
 
-async def _retry(read: Callable[[], Awaitable[T]]) -> T:
+async def _retry[T](read: Callable[[], Awaitable[T]]) -> T:
     """Repeat a read that an election may disturb. Raises NotCheckedError."""
     reason = ""
     for attempt in range(ATTEMPTS):

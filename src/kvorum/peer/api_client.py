@@ -68,7 +68,7 @@ class HttpPeerApiClient:
         try:
             cluster_id = int(response.headers["x-etcd-cluster-id"], 16)
             members = json.loads(response.body)
-        except (KeyError, ValueError):
+        except KeyError, ValueError:
             raise PeerHttpError("the response of /members is malformed") from None
         if not isinstance(members, list) or not all(isinstance(member, dict) for member in members):
             raise PeerHttpError("the response of /members is not a list of members")

@@ -145,7 +145,7 @@ class PeerApiService:
     def _hash_kv(self, body: bytes) -> HttpResponse | Awaitable[HttpResponse]:
         try:
             document = json.loads(body)
-        except (ValueError, RecursionError):
+        except ValueError, RecursionError:
             document = ""
         # As in Go's JSON decoding, a missing field is zero.
         revision = document.get("revision") if isinstance(document, dict) else document
@@ -192,7 +192,7 @@ class PeerApiService:
             return reject(404, "lease not found")
         except NotLeaderError:
             return reject(400, "not a primary lessor")  # as in stock; the other endpoint uses 500
-        except (UnavailableError, TooManyRequestsError):
+        except UnavailableError, TooManyRequestsError:
             return reject(408, "waiting for node to catch up its applied index has timed out")
         response = LeaseKeepAliveResponse(ID=lease_id, TTL=ttl_s)
         return HttpResponse(200, response.SerializeToString(), PROTOBUF)
@@ -211,7 +211,7 @@ class PeerApiService:
             return reject(404, "lease not found")
         except NotLeaderError:
             return reject(500, "not a primary lessor")
-        except (UnavailableError, TooManyRequestsError):
+        except UnavailableError, TooManyRequestsError:
             return reject(408, "waiting for node to catch up its applied index has timed out")
         response = LeaseInternalResponse(
             LeaseTimeToLiveResponse=LeaseTimeToLiveResponse(

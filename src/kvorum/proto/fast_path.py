@@ -80,7 +80,7 @@ def parse_fast_txn(raw: bytes) -> FastTxn | None:
         size, start = read_varint(raw, put_start + len(named) + 1)
         end = start + size
         lease = read_varint(raw, end + 1)[0] if raw[end : end + 1] == b"\x18" else 0
-    except (IndexError, ValueError, DecodeError):
+    except IndexError, ValueError, DecodeError:
         return None
     if not key or not start < end <= len(raw) or (revision | lease) >> 63:
         return None

@@ -90,7 +90,7 @@ class RaftLog:
         """Return whether the log has an entry with this index and term."""
         try:
             return self.term(index) == term
-        except (CompactedLogError, UnavailableLogError):
+        except CompactedLogError, UnavailableLogError:
             return False
 
     def slice(self, lo: int, hi: int, bytes_max: int) -> list[Entry]:
@@ -144,7 +144,7 @@ class RaftLog:
         while True:
             try:
                 local_term = self.term(index)
-            except (CompactedLogError, UnavailableLogError):
+            except CompactedLogError, UnavailableLogError:
                 return index, 0
             if local_term <= term:
                 return index, local_term

@@ -5,7 +5,7 @@ Source: Raft paper 5.3, 7; Raft thesis 10.2.1 (pipelining).
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, TypeAlias
+from typing import TYPE_CHECKING
 
 from kvorum.proto.raftpb import Entry, Message, MessageType
 from kvorum.raft.errors import (
@@ -19,7 +19,7 @@ from kvorum.raft.trace import TraceKind
 if TYPE_CHECKING:
     from kvorum.raft.core import Raft
 
-_Run: TypeAlias = tuple[int, list[Entry], int]
+type _Run = tuple[int, list[Entry], int]
 """Entries to send: the previous entry's term, the entries, and their payload bytes."""
 
 

@@ -142,7 +142,7 @@ class Rule:
             return True
         try:
             return bool(self._root.value(sizes.variables()))
-        except (ArithmeticError, ValueError):
+        except ArithmeticError, ValueError:
             raise ConfigError(f"the rule {self.text!r} divides by zero") from None
 
 

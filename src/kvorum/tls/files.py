@@ -32,7 +32,7 @@ def read_own_chain(cert_file: str, key_file: str) -> list[Cert]:
     chain = read_chain(cert_file)
     try:
         certified = load_der_public_key(chain[0].public_key)
-    except (ValueError, UnsupportedAlgorithm):
+    except ValueError, UnsupportedAlgorithm:
         raise ConfigError(f"{cert_file}: {UNKNOWN_KEY}") from None
     if read_key(Path(key_file)).public_key() != certified:
         raise ConfigError(f"{key_file}: this is not the key of the certificate in {cert_file}")

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 from datetime import UTC, datetime, timedelta
-from typing import TypeAlias
 
 from cryptography import x509
 from cryptography.exceptions import InvalidSignature
@@ -18,7 +17,7 @@ from kvorum.tls.pem import SigningKey
 CLOCK_SKEW = timedelta(minutes=5)
 """Validity is extended by this at both ends, to tolerate clock skew."""
 
-Extension: TypeAlias = tuple[x509.ExtensionType, bool]
+type Extension = tuple[x509.ExtensionType, bool]
 """An extension and its `critical` flag."""
 
 
@@ -98,7 +97,7 @@ def sign_self(
 def is_signed_by(cert: x509.Certificate, ca: x509.Certificate) -> bool:
     try:
         cert.verify_directly_issued_by(ca)
-    except (ValueError, TypeError, InvalidSignature):
+    except ValueError, TypeError, InvalidSignature:
         return False
     return True
 

@@ -7,7 +7,6 @@ from contextlib import suppress
 from datetime import datetime
 from hashlib import sha256
 from pathlib import Path
-from typing import TypeAlias
 
 from cryptography import x509
 from cryptography.exceptions import UnsupportedAlgorithm
@@ -33,7 +32,7 @@ _CRL_END = b"-----END X509 CRL-----"
 _validated: deque[bytes] = deque(maxlen=16)
 """Digests of valid keys. A start loads each several times, and validating RSA takes 50 ms."""
 
-SigningKey: TypeAlias = (
+SigningKey = (
     ec.EllipticCurvePrivateKey
     | rsa.RSAPrivateKey
     | ed25519.Ed25519PrivateKey
@@ -122,7 +121,7 @@ def read_key(path: Path, *, any_label: bool = False) -> SigningKey:
     is_validated = digest in _validated
     try:
         key = load_pem_private_key(pem, None, unsafe_skip_rsa_key_validation=is_validated)
-    except (ValueError, UnsupportedAlgorithm):
+    except ValueError, UnsupportedAlgorithm:
         raise ConfigError(
             f"{path}: the private key is damaged, or of an unsupported kind, such as RSA with more"
             " than two primes"

@@ -5,7 +5,7 @@ from __future__ import annotations
 import os
 from collections.abc import Callable, Iterable
 from threading import Lock
-from typing import TYPE_CHECKING, Final, Generic, TypeVar
+from typing import TYPE_CHECKING, Final
 
 from kvorum.clock import monotonic_s, unix_ms
 from kvorum.errors import ConfigError
@@ -14,7 +14,6 @@ from kvorum.tls.blocks import read_file
 if TYPE_CHECKING:
     from kvorum.logs.logger import Logger
 
-T = TypeVar("T")
 
 Stamps = tuple[tuple[int, int, int] | None, ...]
 """The inode, size and ctime of each file, for detecting changes."""
@@ -25,7 +24,7 @@ RETRY_S: Final = 10.0
 """The retry interval for invalid files. A certificate may just not be valid yet."""
 
 
-class Reloaded(Generic[T]):
+class Reloaded[T]:
     """A value that is rebuilt when its files change. Thread-safe; call `now` on every use.
 
     Files are replaced one at a time, so a certificate and its key may briefly mismatch. While the

@@ -6,7 +6,7 @@ Source: Go crypto/x509, crypto/tls, crypto/rsa.
 from __future__ import annotations
 
 from collections.abc import Sequence
-from typing import Final, TypeAlias
+from typing import Final
 
 from cryptography.exceptions import InvalidSignature, UnsupportedAlgorithm
 from cryptography.hazmat.primitives import hashes
@@ -24,7 +24,7 @@ UNUSUAL_KEYS_MAX: Final = 8
 SLOW_CHECK_COST: Final = 5
 """A signature check with P-384, P-521 or more than 4096 bits of RSA, against one with P-256."""
 
-PublicKey: TypeAlias = rsa.RSAPublicKey | ec.EllipticCurvePublicKey | ed25519.Ed25519PublicKey
+PublicKey = rsa.RSAPublicKey | ec.EllipticCurvePublicKey | ed25519.Ed25519PublicKey
 
 _CURVES: Final = ("secp224r1", "secp256r1", "secp384r1", "secp521r1")
 _HASHES: Final = (hashes.SHA256(), hashes.SHA384(), hashes.SHA512())
@@ -100,7 +100,7 @@ def public_key(cert: Outline, *, signs_handshakes: bool = False) -> PublicKey:
     try:
         key = load_der_public_key(cert.public_key)
         kind, *_ = split(sequence(cert.public_key)[0].value)
-    except (ValueError, UnsupportedAlgorithm):
+    except ValueError, UnsupportedAlgorithm:
         raise ValueError(UNKNOWN_KEY) from None
     if not isinstance(key, PublicKey) or dotted(kind) == _PSS:
         raise ValueError(f"its key is of a type that etcd rejects: {_OTHER_KEY}")
@@ -142,6 +142,6 @@ def has_signed(ca: Outline, cert: Outline) -> bool:
             key.verify(cert.signature, cert.signed, pss, digest)
         else:
             key.verify(cert.signature, cert.signed, padding.PKCS1v15(), _PKCS1[cert.algorithm])
-    except (ValueError, LookupError, InvalidSignature):
+    except ValueError, LookupError, InvalidSignature:
         return False
     return True

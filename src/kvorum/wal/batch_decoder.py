@@ -47,7 +47,9 @@ class Run:
 
     def entries(self) -> list[Entry]:
         columns = self.columns
-        return list(map(Entry, columns.types, columns.terms, columns.indexes, columns.data))
+        return list(
+            map(Entry, columns.types, columns.terms, columns.indexes, columns.data, strict=False)
+        )
 
 
 def read_run(data: Data, offset: int, crc: int) -> Run | None:
@@ -63,7 +65,7 @@ def read_run(data: Data, offset: int, crc: int) -> Run | None:
         bodies = found.data[:]
         entries = list(compress(bodies, kinds.translate(_IS_ENTRY)))
         columns = EntryColumns.FromString(b"".join(entries))
-    except (DecodeError, ProtobufDecodeError, ValueError):
+    except DecodeError, ProtobufDecodeError, ValueError:
         return None
     count, indexes = len(entries), columns.indexes[:]
     if not (

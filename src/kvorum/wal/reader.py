@@ -10,7 +10,7 @@ from contextlib import contextmanager
 from dataclasses import dataclass, field
 from mmap import ACCESS_READ, mmap
 from pathlib import Path
-from typing import Final, TypeVar
+from typing import Final
 
 from kvorum.errors import CorruptionError, DecodeError
 from kvorum.proto.raftpb import Entry, EntryType, HardState
@@ -42,7 +42,6 @@ METADATA_BYTES_MAX: Final = 1024
 # Called with each record's type and data; raises DecodeError to reject it.
 READS_MAX: Final = 10
 
-T = TypeVar("T")
 Take = Callable[[int, bytes], None]
 # Called with a run of records. Returns False to receive them one by one.
 TakeRun = Callable[[Run], bool]
@@ -298,7 +297,7 @@ def read_metadata(directory: Path) -> bytes:
     return parse_record(record)[2]
 
 
-def _confirmed(read: Callable[[], T]) -> T:
+def _confirmed[T](read: Callable[[], T]) -> T:
     """Call `read`, and believe its CorruptionError only if the next call has the same.
 
     To a reader, records that a running member appends meanwhile look like records after the end.

@@ -59,7 +59,9 @@ class Watch:
     def is_complete(self, events: Sequence[Event], revision: int) -> bool:
         """Return whether these are all of its events up to a revision."""
         expected = [one for one in self.missing(revision) if not self._is_lost(one, events)]
-        return len(events) == len(expected) and all(map(self._matches, events, expected))
+        return len(events) == len(expected) and all(
+            map(self._matches, events, expected, strict=True)
+        )
 
     def owed(self, revision: int) -> list[Event]:
         """Like `missing`, without what a compaction may have deleted."""

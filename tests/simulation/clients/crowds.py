@@ -68,7 +68,7 @@ async def _is_answered(client: Client, request: rpc.RangeRequest, member: Machin
     try:
         with suppress(RequestError):
             await client.call("KV/Range", request, member)
-    except (UnavailableError, Unanswered):
+    except UnavailableError, Unanswered:
         return False
     return True
 

@@ -252,7 +252,7 @@ class RaftCluster:
         copy = Message.decode(message.encode())
         try:
             receiver.node.step(copy)
-        except (PeerNotFoundError, ProposalDroppedError):
+        except PeerNotFoundError, ProposalDroppedError:
             return
         sender = self.members[message.from_]
         if message.type == MessageType.SNAP and sender.up:

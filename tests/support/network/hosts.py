@@ -9,7 +9,6 @@ import ctypes
 from collections.abc import Callable, Mapping
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
-from typing import TypeVar
 
 from tests.support.network.namespace import check, libc
 
@@ -18,8 +17,6 @@ NOT_HERE = "this machine lets root mount nothing"
 
 _CLONE_NEWNS = 0x20000
 _MS_BIND, _MS_REC, _MS_PRIVATE = 0x1000, 0x4000, 0x40000
-
-T = TypeVar("T")
 
 
 class Hosts:
@@ -35,7 +32,7 @@ class Hosts:
         script = 'mount --bind "$0" /etc/hosts && exec "$@"'
         return ["unshare", "--mount", "--propagation=private", "sh", "-c", script, str(self._path)]
 
-    def run(self, function: Callable[[], T]) -> T:
+    def run[T](self, function: Callable[[], T]) -> T:
         """Call `function` in a thread that knows the names, as do threads and processes it starts.
 
         Not for Kvorum's commands, which the fork server starts: use `command`.

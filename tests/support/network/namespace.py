@@ -17,7 +17,6 @@ import socket
 import struct
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
-from typing import TypeVar
 
 NOT_ROOT = "network namespaces need root"
 NOT_HERE = "this machine gives root no network namespaces with TUN devices"
@@ -37,8 +36,6 @@ _REQUEST_BYTES = 40
 
 libc = ctypes.CDLL(None, use_errno=True)
 
-T = TypeVar("T")
-
 
 class Namespace:
     """A network namespace with nothing but its loopback device."""
@@ -46,7 +43,7 @@ class Namespace:
     def __init__(self) -> None:
         self.fd = _in_thread(_make)
 
-    def run(self, what: Callable[[], T]) -> T:
+    def run[T](self, what: Callable[[], T]) -> T:
         """`what()`, inside: a socket that is made there stays there."""
 
         def inside() -> T:
@@ -101,7 +98,7 @@ def why_not() -> str | None:
     return None
 
 
-def _in_thread(what: Callable[[], T]) -> T:
+def _in_thread[T](what: Callable[[], T]) -> T:
     """In a thread that ends afterwards: namespaces are a thread's own."""
     with ThreadPoolExecutor(1) as pool:
         return pool.submit(what).result()

@@ -11,7 +11,7 @@ from collections.abc import Coroutine, Iterator
 from concurrent.futures import Future
 from contextlib import contextmanager
 from dataclasses import dataclass, field
-from typing import Any, TypeVar
+from typing import Any
 
 from kvorum.client import Client, ClientOptions
 from kvorum.errors import WireError
@@ -24,8 +24,6 @@ PUTS_IN_FLIGHT_MAX = 1000
 """Of one writer. Beyond it, a slow member lowers the rate."""
 OPTIONS = ClientOptions(timeout_s=TIMEOUT_S)
 """Longer than a member's own timeout, so that the member decides whether a request fails."""
-
-T = TypeVar("T")
 
 
 @dataclass(slots=True)
@@ -81,10 +79,10 @@ class Load:
         self._writing: dict[Client, Future[None]] = {}
         self._watches: dict[Client, tuple[Future[None], list[tuple[bytes, int]]]] = {}
 
-    def spawn(self, coroutine: Coroutine[Any, Any, T]) -> Future[T]:
+    def spawn[T](self, coroutine: Coroutine[Any, Any, T]) -> Future[T]:
         return asyncio.run_coroutine_threadsafe(coroutine, self._loop)
 
-    def call(self, coroutine: Coroutine[Any, Any, T]) -> T:
+    def call[T](self, coroutine: Coroutine[Any, Any, T]) -> T:
         return self.spawn(coroutine).result()
 
     def client(self, *indexes: int) -> Client:

@@ -100,7 +100,7 @@ async def time_expiry(client: Client, patience_s: float) -> float:
             async with client.watch(key, start_revision=revision + 1) as watcher:
                 await anext(watcher)
             return time.monotonic() - expires_s
-    except (TimeoutError, WireError):
+    except TimeoutError, WireError:
         return math.inf
 
 

@@ -100,7 +100,7 @@ class Container:
         try:
             pid = int(children.read_text())
             return pid if Path(f"/proc/{pid}/root").samefile(self._root) else None
-        except (OSError, ValueError):
+        except OSError, ValueError:
             return None
 
     def command(self, *words):

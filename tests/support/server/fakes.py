@@ -3,13 +3,11 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
-from typing import Any, TypeVar
+from typing import Any
 
 from kvorum.logs.logger import Event, Logger
 from kvorum.server.interfaces.clients import LeaseTtl
 from kvorum.server.interfaces.peers import DatabaseState, DefragReason, PeerError, PeerRefusedError
-
-T = TypeVar("T")
 
 
 class Events(list[Event]):
@@ -79,7 +77,7 @@ class FakePeerApi:
         """There is nothing to release."""
 
 
-def _return_or_raise(answer: T | Exception) -> T:
+def _return_or_raise[T](answer: T | Exception) -> T:
     if isinstance(answer, Exception):
         raise answer
     return answer

@@ -23,7 +23,6 @@ from kvorum.server.bootstrap import open_member
 from kvorum.server.options import ServerOptions
 from kvorum.server.server import EtcdServer
 from tests.support.rows import apply_range
-from tests.support.waiting import in_time
 
 DEADLINE_S = 60.0
 CLIENT_URLS = ("http://127.0.0.1:2379",)
@@ -76,7 +75,7 @@ async def running(folder: Path, **more: Any) -> AsyncIterator[EtcdServer]:
     tokens = load_jwt_tokens(jwt, options.version, unix_ms, NO_LOG) if jwt else None
     server = EtcdServer(options, open_member(options, founding, NO_LOG), NO_LOG, jwt_tokens=tokens)
     try:
-        await in_time(server.start(), DEADLINE_S)
+        await asyncio.wait_for(server.start(), DEADLINE_S)
         yield server
     finally:
         await server.stop()
@@ -92,7 +91,9 @@ def put_nowait(server: EtcdServer, key: bytes, value: bytes = b"", **more: Any) 
 async def ask(method: Callable[[Any, bytes], Any], request: Any) -> Any:
     """Call a method of the API as the RPC layer does, and wait for its response."""
     response = method(request, request.SerializeToString())
-    return await in_time(response, DEADLINE_S) if inspect.isawaitable(response) else response
+    return (
+        await asyncio.wait_for(response, DEADLINE_S) if inspect.isawaitable(response) else response
+    )
 
 
 def forward(server: EtcdServer, data: bytes) -> None:
@@ -102,7 +103,7 @@ def forward(server: EtcdServer, data: bytes) -> None:
 
 async def put(server: EtcdServer, key: bytes, value: bytes = b"", **more: Any) -> int:
     """Put a key and return the revision."""
-    response = await in_time(put_nowait(server, key, value, **more), DEADLINE_S)
+    response = await asyncio.wait_for(put_nowait(server, key, value, **more), DEADLINE_S)
     return int(PutResponse.FromString(response).header.revision)
 
 

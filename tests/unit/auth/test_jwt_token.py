@@ -86,7 +86,7 @@ def test_jwt_with_bad_signature_or_missing_claims_is_rejected(directory: Path) -
     clock, key = Clock(), key_of("RSA")
     tokens = load(options_of("RS256", directory), clock)
     good = {"username": "ann", "revision": 7}
-    assert tokens.info(jwt.encode(good, key, "RS256").encode()) == AuthInfo(b"ann", 7)
+    assert tokens.info(jwt.encode(good, jwt.Key.load(key, "RS256")).encode()) == AuthInfo(b"ann", 7)
     refused: tuple[tuple[dict[str, object], str], ...] = (
         (good, "RS512"),
         ({"username": "ann"}, "RS256"),  # ends stock 3.5.1
@@ -95,7 +95,7 @@ def test_jwt_with_bad_signature_or_missing_claims_is_rejected(directory: Path) -
         ({"username": "ann", "revision": -1}, "RS256"),
     )
     for claims, method in refused:
-        assert tokens.info(jwt.encode(claims, key, method).encode()) is None
+        assert tokens.info(jwt.encode(claims, jwt.Key.load(key, method)).encode()) is None
     assert tokens.info(jwt.encode(good, None, "none").encode()) is None
 
 

@@ -21,7 +21,6 @@ from kvorum.client.calls.methods import AUTHENTICATE, SNAPSHOT
 from kvorum.errors import InvalidAuthTokenError, NoLeaderError, StatusError
 from kvorum.proto.rpc_pb2 import AuthenticateResponse, SnapshotResponse
 from tests.support.client.fakes import FakeMember, client_of, fail, failing_stream
-from tests.support.waiting import in_time
 
 PIECES = [(6, b"abcd"), (2, b"efgh"), (0, b"ij"), (0, b"x" * 32)]
 
@@ -136,4 +135,4 @@ async def test_closing_snapshot_iterator_cancels_call() -> None:
         async with aclosing(client.maintenance.snapshot()) as parts:
             async for _ in parts:
                 break
-        await in_time(ended.wait(), 60)
+        await asyncio.wait_for(ended.wait(), 60)

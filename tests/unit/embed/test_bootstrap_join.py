@@ -17,7 +17,7 @@ from kvorum.logs.logger import NO_LOG
 from kvorum.peer.http import PeerConnection
 from tests.support.dns import Zone
 from tests.support.embed.clusters import member_of, new_url
-from tests.support.waiting import TIMEOUT_S, async_wait_until, in_time
+from tests.support.waiting import TIMEOUT_S, async_wait_until
 from tests.unit.idle_clock import IdleClock
 from tests.unit.peer.transports import Handler, answer_head, fake_peer
 
@@ -132,7 +132,7 @@ async def test_bootstrapping_member_answers_peers_with_503(
         member = member_of(tmp_path, "a", {"a": own_url, "b": other})
         start = asyncio.ensure_future(member.start())
         try:
-            await in_time(asked.wait(), TIMEOUT_S)
+            await asyncio.wait_for(asked.wait(), TIMEOUT_S)
             connection = PeerConnection(own_url, dial_timeout_s=TIMEOUT_S, io_timeout_s=TIMEOUT_S)
             answer = await connection.request("GET", "/members")
             connection.close()

@@ -16,7 +16,7 @@ from kvorum.errors import ConfigError
 from kvorum.rpc import admission
 from kvorum.server.scheduling.time_budget import Background, call_in_turn
 from tests.support.servers import free_port
-from tests.support.waiting import TIMEOUT_S, in_time
+from tests.support.waiting import TIMEOUT_S
 from tests.unit.embed.test_member import ANY_PORT, config_of
 
 
@@ -26,7 +26,7 @@ async def ask(url: str, path: str) -> str:
     reader, writer = await asyncio.open_connection(host, int(port))
     writer.write(f"GET {path} HTTP/1.1\r\nhost: {host}\r\nconnection: close\r\n\r\n".encode())
     try:
-        return (await in_time(reader.read(), TIMEOUT_S)).decode()
+        return (await asyncio.wait_for(reader.read(), TIMEOUT_S)).decode()
     except ConnectionResetError:
         return ""
     finally:

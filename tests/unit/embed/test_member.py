@@ -16,7 +16,6 @@ from kvorum.errors import ConfigError, CorruptionError, DeadlineError, KvorumErr
 from kvorum.wal import lock_newest
 from tests.support.cancelling import cancel_repeatedly
 from tests.support.servers import free_port
-from tests.support.waiting import in_time
 
 ANY_PORT = ("http://127.0.0.1:0",)
 DEADLINE_S = 60.0
@@ -200,9 +199,9 @@ async def test_stop_ends_start_in_progress(tmp_path: Path) -> None:
     while member._server is None:
         assert not starting.done()
         await asyncio.sleep(0)
-    await in_time(member.stop(), DEADLINE_S)
+    await asyncio.wait_for(member.stop(), DEADLINE_S)
     with pytest.raises(WireError):
-        await in_time(starting, DEADLINE_S)
+        await asyncio.wait_for(starting, DEADLINE_S)
     assert open_files_below(tmp_path) == []
 
 
@@ -224,7 +223,7 @@ async def test_wait_failed_raises_wal_write_error(tmp_path: Path) -> None:
             failed = asyncio.ensure_future(member.wait_failed())
             lost = asyncio.ensure_future(client.kv.put(b"lost", b"1"))
             with pytest.raises(KvorumError):
-                await in_time(failed, DEADLINE_S)
+                await asyncio.wait_for(failed, DEADLINE_S)
             with pytest.raises(WireError, match="server stopped"):
                 await client.kv.put(b"after", b"1")
             await member.stop()
@@ -248,7 +247,7 @@ async def test_wal_failure_during_start_fails_start(
         await asyncio.sleep(0)
     break_log(member)
     with pytest.raises(KvorumError):
-        await in_time(starting, DEADLINE_S)
+        await asyncio.wait_for(starting, DEADLINE_S)
     assert open_files_below(tmp_path) == []
 
 
@@ -301,9 +300,9 @@ async def test_stop_ends_watches(tmp_path: Path) -> None:
     async with watched, Client(watched.client_urls, options=options) as client:
         await client.kv.put(b"a", b"1")
         async with client.watch(b"a", start_revision=1) as watcher:
-            response = await in_time(anext(aiter(watcher)), DEADLINE_S)
+            response = await asyncio.wait_for(anext(aiter(watcher)), DEADLINE_S)
             assert response.events[0].kv.value == b"1"
-            await in_time(watched.stop(), DEADLINE_S)
+            await asyncio.wait_for(watched.stop(), DEADLINE_S)
     assert all(is_free(int(url.rpartition(":")[2])) for url in watched.client_urls)
 
 

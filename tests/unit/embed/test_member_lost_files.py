@@ -26,7 +26,7 @@ from tests.support.embed.clusters import cluster_of_three
 from tests.support.server.members import NEVER_S, put, put_many
 from tests.support.servers import http_request
 from tests.support.small_disk import NO_MOUNT
-from tests.support.waiting import TIMEOUT_S, async_wait_until, in_time
+from tests.support.waiting import TIMEOUT_S, async_wait_until
 from tests.unit.embed.test_member import config_of, open_files_below, put_and_get
 
 pytestmark = pytest.mark.usefixtures("forked_workers")
@@ -207,7 +207,7 @@ async def test_member_with_peers_fails_without_its_files(tmp_path: Path) -> None
     async with cluster_of_three(tmp_path) as (_, follower, _):
         follower.config.data_path.rename(tmp_path / "moved")
         with pytest.raises(FilesLostError):
-            await in_time(follower.wait_failed(), TIMEOUT_S)
+            await asyncio.wait_for(follower.wait_failed(), TIMEOUT_S)
 
 
 @pytest.mark.parametrize("directory", ["new", "own"])
@@ -283,6 +283,6 @@ async def test_moved_leader_sends_its_own_database(tmp_path: Path, other: Path) 
         await put_many(leader.server, 30)
         await async_wait_until(lambda: leader.server._snapshotter._storage.first_index() > 20)
         swap(leader.config.data_path, other)
-        await in_time(follower.start(), TIMEOUT_S)
+        await asyncio.wait_for(follower.start(), TIMEOUT_S)
         assert follower.server.state.store.hash_kv(0) == leader.server.state.store.hash_kv(0)
         assert not await follower.server.maintenance.file_monitor.check()

@@ -20,7 +20,7 @@ from kvorum.storage.buckets import KEY
 from tests.support.embed.clusters import cluster_of_three, member_of, new_url
 from tests.support.embed.quota import FULL, OPTIONS, QUOTA, VALUE, fill, log_of
 from tests.support.rows import revision_key
-from tests.support.waiting import TIMEOUT_S, async_wait_until, in_time
+from tests.support.waiting import TIMEOUT_S, async_wait_until
 
 pytestmark = pytest.mark.usefixtures("forked_workers")
 
@@ -278,5 +278,5 @@ async def test_compaction_that_meets_damage_stops_the_member_and_names_the_page(
             file.write(data)
         await client.kv.compact(revision)
         with pytest.raises(KvorumError, match=r"page \d+: key.* restore this member") as caught:
-            await in_time(member.wait_failed(), TIMEOUT_S)
+            await asyncio.wait_for(member.wait_failed(), TIMEOUT_S)
         assert "free disk space" not in str(caught.value)

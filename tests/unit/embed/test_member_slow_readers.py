@@ -19,7 +19,7 @@ from kvorum.rpc.grpc import large_responses
 from kvorum.server.scheduling import unsent
 from tests.support.rpc.peer import grpc_frame
 from tests.support.server.members import DEADLINE_S, put_nowait
-from tests.support.waiting import async_wait_until, in_time
+from tests.support.waiting import async_wait_until
 from tests.unit.embed.test_member_range_stream import config_of
 from tests.unit.server.scheduling.test_long_reads import budget
 
@@ -78,7 +78,7 @@ class SlowCall:
 
     async def receive(self):
         self._writer.write(self._h2.data_to_send())
-        data = await in_time(self._reader.read(1 << 20), DEADLINE_S)
+        data = await asyncio.wait_for(self._reader.read(1 << 20), DEADLINE_S)
         assert data
         for event in self._h2.receive_data(data):
             if isinstance(event, StreamReset):
@@ -181,7 +181,7 @@ async def test_equal_reads_of_one_connection_stay_within_its_share(member, clien
     reads = member.server.reads.long
     futures = [member.server.api.range(LIST).start("slow", streamed=True) for _ in range(10)]
     for future in futures:
-        with await in_time(future, DEADLINE_S):
+        with await asyncio.wait_for(future, DEADLINE_S):
             assert reads.held_bytes < BUDGET_BYTES
 
 
@@ -195,4 +195,4 @@ async def test_cancelled_http_1_0_response_ends_with_a_reset(member, client, mon
     head = b"POST /v3/kv/range HTTP/1.0\r\nHost: localhost\r\nContent-Length: %d\r\n\r\n"
     writer.write(head % len(body) + body)
     with closing(writer), pytest.raises(ConnectionResetError):
-        await in_time(reader.read(), DEADLINE_S)
+        await asyncio.wait_for(reader.read(), DEADLINE_S)

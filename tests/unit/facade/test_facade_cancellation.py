@@ -15,7 +15,7 @@ from kvorum.shutdown import run_to_completion
 from tests.support.cancelling import is_cancelled_at
 from tests.support.rounds import slow
 from tests.support.servers import free_port
-from tests.support.waiting import async_wait_until, in_time
+from tests.support.waiting import async_wait_until
 
 OPTIONS = ClientOptions(timeout_s=30, read_attempt_s=30, auto_sync_interval_s=600)
 
@@ -154,7 +154,7 @@ async def test_failed_start_can_be_tried_again_but_an_end_is_final(etcd, endpoin
         client.client.transport.options = OPTIONS
         async with watch:
             etcd.put("a", "1")
-            assert (await in_time(anext(watch), 30)).value == "1"
+            assert (await asyncio.wait_for(anext(watch), 30)).value == "1"
         with pytest.raises(RuntimeError, match="has ended"):
             await watch
 

@@ -30,7 +30,7 @@ from tests.support.chains import member
 from tests.support.client.fakes import serving
 from tests.support.client.guarded_member import GuardedMember
 from tests.support.seeds import SEED
-from tests.support.waiting import async_wait_until, in_time
+from tests.support.waiting import async_wait_until
 from tests.unit.client.calls.h2_server import ECHO, EchoServer, Peer
 from tests.unit.client.calls.test_dial import secured
 from tests.unit.client.calls.test_transport import go_away
@@ -185,7 +185,7 @@ async def test_silent_read_keeps_running_while_another_member_is_tried() -> None
         server.intercept = other.intercept = answer_the_first
         await echo(etcd, method=READ)
         assert held[0][0] is server.peers[1]
-        await in_time(server.peers[1].closed, 30)
+        await asyncio.wait_for(server.peers[1].closed, 30)
 
 
 async def test_too_many_pings_doubles_the_interval_of_both_kinds_of_connection() -> None:
@@ -211,7 +211,7 @@ async def test_idle_connection_is_closed(monkeypatch: pytest.MonkeyPatch) -> Non
     server = EchoServer()
     async with busy(server) as etcd:
         monkeypatch.setattr(direct, "monotonic", time.monotonic)
-        await in_time(server.peers[1].closed, 30)
+        await asyncio.wait_for(server.peers[1].closed, 30)
         await echo(etcd)
         assert not server.peers[0].closed.done()
 

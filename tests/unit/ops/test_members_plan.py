@@ -295,7 +295,7 @@ def test_random_replacement_is_rejected_or_reaches_its_goal_through_interruption
         wanted = new(name, at)
         try:
             steps = plan_replace(view, word, wanted)
-        except (ConfigError, RefusedError):
+        except ConfigError, RefusedError:
             continue
         removed: list[str] = []
         while steps:  # interrupted after every step

@@ -31,7 +31,7 @@ from kvorum.proto.rpc_pb2 import (
 from tests.support.cycles import collect_cycles, collector_off
 from tests.support.seeds import seeds
 from tests.support.servers import free_port
-from tests.support.waiting import TIMEOUT_S, async_wait_until, in_time
+from tests.support.waiting import TIMEOUT_S, async_wait_until
 from tests.unit.peer.transports import answer_head, fake_peer
 
 TTL_S = 60
@@ -191,7 +191,7 @@ async def test_endless_response_times_out() -> None:
     async with fake_peer(drips) as url:
         questions = HttpPeerApiClient(OPTIONS, timeout_s=0.1)
         with pytest.raises(PeerHttpError, match="the request timed out"):
-            await in_time(questions.versions([url]), TIMEOUT_S)
+            await asyncio.wait_for(questions.versions([url]), TIMEOUT_S)
         questions.close()
 
 

@@ -16,7 +16,7 @@ from kvorum.peer import download
 from kvorum.peer.options import PeerLimits
 from kvorum.proto.raftpb import Message, MessageType, Snapshot, SnapshotMetadata
 from tests.support.seeds import SEED
-from tests.support.waiting import async_wait_until, in_time, wait_until
+from tests.support.waiting import async_wait_until, wait_until
 from tests.unit.peer.test_transport import DEAD_URL, A, B, message_frames
 from tests.unit.peer.transports import (
     WAIT_S,
@@ -74,7 +74,7 @@ async def test_snapshot_of_silent_sender_times_out() -> None:
     async with Endpoint(B, timeout_s=0.1) as b:
         reader, writer = await begin_snapshot(b)
         await async_wait_until(b.files)
-        head = await in_time(reader.readuntil(b"\r\n\r\n"), WAIT_S)
+        head = await asyncio.wait_for(reader.readuntil(b"\r\n\r\n"), WAIT_S)
         assert head.startswith(b"HTTP/1.1 500 ")
         assert b.files() == []
         assert b.port.messages == []
@@ -89,7 +89,7 @@ async def test_snapshot_timeout_applies_to_idle_time_only() -> None:
             writer.write(chunk(b"drop"))
             await asyncio.sleep(0.02)  # not a wait: the pace of the sender
         writer.write(b"0\r\n\r\n")
-        head = await in_time(reader.readuntil(b"\r\n\r\n"), WAIT_S)
+        head = await asyncio.wait_for(reader.readuntil(b"\r\n\r\n"), WAIT_S)
         assert head.startswith(b"HTTP/1.1 204 ")
         assert len(b.port.received) == 1
         writer.transport.abort()
@@ -111,7 +111,7 @@ async def test_snapshot_arrives_however_its_body_is_framed_and_split(seed: int) 
             for piece in pieces(random, request):
                 writer.write(piece)
                 await asyncio.sleep(0)
-            head = await in_time(reader.readuntil(b"\r\n\r\n"), WAIT_S)
+            head = await asyncio.wait_for(reader.readuntil(b"\r\n\r\n"), WAIT_S)
             if ending is None or ending.startswith(b"0"):
                 assert head.startswith(b"HTTP/1.1 204 ")
                 assert b.port.received.pop() == database
@@ -213,7 +213,7 @@ async def test_full_disk_is_reported_to_sender(
     monkeypatch.setattr(download.os, "write", full)
     async with Endpoint(B) as b:
         reader, writer = await begin_snapshot(b)
-        answer = await in_time(reader.readuntil(b"device)"), WAIT_S)
+        answer = await asyncio.wait_for(reader.readuntil(b"device)"), WAIT_S)
         assert answer.startswith(b"HTTP/1.1 500 ")
         assert b.files() == []
         writer.transport.abort()

@@ -15,7 +15,7 @@ from kvorum.peer.options import PeerLimits
 from kvorum.peer.transport import PeerTransport
 from kvorum.proto.raftpb import Entry, Message, MessageType
 from kvorum.proto.versions import Version
-from tests.support.waiting import async_wait_until, in_time
+from tests.support.waiting import async_wait_until
 from tests.unit.idle_clock import IdleClock
 from tests.unit.peer.transports import (
     STREAM_HEAD,
@@ -250,9 +250,9 @@ async def test_newer_stream_replaces_older(b: Endpoint) -> None:
     newer, second = await open_stream(b)
     b.transport.send([vote(7, to=A, from_=B)])
     expected = chunk(MessageEncoder(legacy=True).encode(vote(7, to=A, from_=B)))
-    assert await in_time(newer.readuntil(expected), WAIT_S)
+    assert await asyncio.wait_for(newer.readuntil(expected), WAIT_S)
     # The end of a chunked body.
-    assert await in_time(older.readuntil(b"0\r\n\r\n"), WAIT_S)
+    assert await asyncio.wait_for(older.readuntil(b"0\r\n\r\n"), WAIT_S)
     for writer in (first, second):
         writer.close()
 
@@ -265,7 +265,7 @@ async def open_stream(side: Endpoint) -> tuple[asyncio.StreamReader, asyncio.Str
         "X-Server-Version: 3.5.1\r\nX-Min-Cluster-Version: 3.0.0\r\nx-etcd-cluster-id: c1\r\n"
         f"X-Raft-To: {side.port.member_id:x}\r\n\r\n".encode()
     )
-    head = await in_time(reader.readuntil(b"\r\n\r\n"), WAIT_S)
+    head = await asyncio.wait_for(reader.readuntil(b"\r\n\r\n"), WAIT_S)
     assert head.startswith(b"HTTP/1.1 200 "), head
     return reader, writer
 

@@ -190,7 +190,7 @@ async def fake_peer(handler: Handler) -> AsyncIterator[str]:
         tasks.add(task)
         try:
             await handler(await reader.readuntil(b"\r\n\r\n"), reader, writer)
-        except (OSError, asyncio.IncompleteReadError, asyncio.CancelledError):
+        except OSError, asyncio.IncompleteReadError, asyncio.CancelledError:
             pass
         finally:
             tasks.discard(task)

@@ -92,7 +92,7 @@ def test_both_parsers_agree_on_encoded_entries(seed: int) -> None:
         try:
             request = kind.FromString(raw)
             written = entries.canonical(request, raw)
-        except (ProtobufDecodeError, DecodeError):
+        except ProtobufDecodeError, DecodeError:
             continue
         by_stock = strict.read(kind, written)
         assert by_stock == request == kind.FromString(written)

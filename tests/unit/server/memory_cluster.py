@@ -20,7 +20,7 @@ from kvorum.server.interfaces.peers import NoPeers, PeerError, RaftHandler
 from kvorum.server.server import EtcdServer
 from tests.support.server.fakes import FakePeerApi
 from tests.support.server.members import DEADLINE_S, options_of
-from tests.support.waiting import async_wait_until, in_time
+from tests.support.waiting import async_wait_until
 
 # Elections happen only when a test asks for one, however slow the machine is.
 NO_TIMEOUTS = {"election_timeout_ms": 3_600_000, "initial_election_tick_advance": False}
@@ -73,7 +73,7 @@ class MemoryCluster:
             while not server.node.is_leader():
                 election.start(server.node.raw.raft, election.Campaign.TRANSFER)
                 with contextlib.suppress(TimeoutError):
-                    await in_time(async_wait_until(server.node.is_leader), 1)
+                    await asyncio.wait_for(async_wait_until(server.node.is_leader), 1)
         # The server learns of the new role one loop iteration after the Raft core.
         await async_wait_until(lambda: server.state.lessor.is_leader)
 
@@ -138,7 +138,7 @@ class _Transport(NoPeers):
         try:
             with self._node.retaining_log(message.snapshot.metadata.index):
                 await self._transfer(message)
-        except (PeerError, KvorumError):
+        except PeerError, KvorumError:
             self._node.report_snapshot(message.to, ok=False)
         else:
             self._node.report_snapshot(message.to, ok=True)
@@ -175,7 +175,7 @@ async def memory_cluster(
             lambda: all(server.state.applied.index >= count for server in servers)
         )
         await cluster.elect(servers[0])
-        await in_time(asyncio.gather(*cluster._starts.values()), DEADLINE_S)
+        await asyncio.wait_for(asyncio.gather(*cluster._starts.values()), DEADLINE_S)
         await cluster.wait_applied()
         yield cluster, servers
     finally:
@@ -191,4 +191,6 @@ async def fail_transactions(server: EtcdServer, count: int, value: bytes = b"") 
         success=[RequestOp(request_put=PutRequest(key=b"absent", value=value))],
     )
     raw = request.SerializeToString()
-    await in_time(asyncio.gather(*(server.api.txn(request, raw) for _ in range(count))), DEADLINE_S)
+    await asyncio.wait_for(
+        asyncio.gather(*(server.api.txn(request, raw) for _ in range(count))), DEADLINE_S
+    )

@@ -18,7 +18,7 @@ from kvorum.tls.blocking import TlsSocket
 from kvorum.tls.contexts import TlsClient, TlsServer
 from kvorum.tls.handshakes import Secured
 from tests.support.dns import Zone, reverse_name
-from tests.support.waiting import TIMEOUT_S, async_wait_until, in_time
+from tests.support.waiting import TIMEOUT_S, async_wait_until
 from tests.unit.tls.test_connection import Echo
 from tests.unit.tls.test_verifier import files, issued, named
 
@@ -61,7 +61,7 @@ async def test_unanswered_lookups_hide_no_later_match(zone: Zone) -> None:
     zone.resolv_conf.write_text("nameserver 127.0.0.1\noptions timeout:1\n")
     zone.silent.update((reverse_name(ADDRESS), "down.test"))
     zone.add("up.test", "A", ADDRESS)
-    assert await in_time(is_address_of(ADDRESS, ["down.test", "up.test"]), TIMEOUT_S)
+    assert await asyncio.wait_for(is_address_of(ADDRESS, ["down.test", "up.test"]), TIMEOUT_S)
 
 
 @pytest.mark.slow

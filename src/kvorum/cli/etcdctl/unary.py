@@ -129,7 +129,7 @@ def _dial(settings: Settings, endpoint: str) -> BlockingConnection | None:
                 context = None
         elif scheme == "https":
             return None
-    except (OSError, ConfigError):
+    except OSError, ConfigError:
         return None
     keepalive_s = settings.keepalive_time_s, settings.keepalive_timeout_s
     end_s = monotonic() + optional_step_timeout_s(

@@ -73,7 +73,7 @@ class Rpc:
         if len(data) <= BY_HAND_BYTES_MAX:
             try:
                 return _Message(self.response, data)
-            except (ValueError, IndexError):
+            except ValueError, IndexError:
                 pass
         from kvorum.client.calls import methods, stream  # noqa: PLC0415 - see the top
 

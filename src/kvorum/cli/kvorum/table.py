@@ -11,4 +11,6 @@ def format_table(header: Sequence[str], rows: Iterable[Sequence[object]]) -> str
     """Return left-aligned columns, with control characters in cells escaped."""
     lines = [[escape(str(cell), keep="") for cell in row] for row in (header, *rows)]
     widths = [max(map(len, column)) for column in zip(*lines, strict=True)]
-    return "\n".join("  ".join(map(str.ljust, line, widths)).rstrip() for line in lines)
+    return "\n".join(
+        "  ".join(map(str.ljust, line, widths, strict=False)).rstrip() for line in lines
+    )

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import TypeVar
 
 from kvorum.cli.shared.exits import CommandError, Exit, bad_args
 from kvorum.cli.shared.passwords import prompt_password
@@ -14,8 +13,6 @@ from kvorum.client.calls.srv import LookupFailedError, client_endpoints
 from kvorum.client.options import RECEIVE_BYTES_MAX, SEND_BYTES_MAX
 from kvorum.errors import ConfigError
 from kvorum.golang.quote import quote
-
-NumberT = TypeVar("NumberT", int, float)
 
 DIAL_TIMEOUT_S_UNSET = 20.0
 """For --dial-timeout=0. Source: grpc-go, the minimum time of a connection attempt."""
@@ -61,7 +58,7 @@ def new_client(
         raise CommandError(Exit.ERROR, "a name or password is not valid UTF-8") from None
 
 
-def _positive(value: NumberT, otherwise: NumberT) -> NumberT:
+def _positive[NumberT: (int, float)](value: NumberT, otherwise: NumberT) -> NumberT:
     return value if value > 0 else otherwise
 
 

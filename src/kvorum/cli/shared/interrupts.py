@@ -11,7 +11,7 @@ import sys
 from collections.abc import AsyncIterator, Coroutine, Iterator
 from contextlib import asynccontextmanager, contextmanager, suppress
 from types import FrameType
-from typing import TYPE_CHECKING, Any, Final, TypeVar
+from typing import TYPE_CHECKING, Any, Final
 
 from kvorum.cli import die_of, die_of_interrupts
 
@@ -24,7 +24,6 @@ if sys.platform == "win32":
 else:
     _SIGNALS: Final = (*_END_SIGNALS, signal.SIGHUP)
 _BLOCKED_S: Final = 0.5
-T = TypeVar("T")
 
 
 class _InterruptedError(KeyboardInterrupt):
@@ -84,7 +83,7 @@ def cleanup_on_signal() -> Iterator[None]:
 def _running_loop() -> asyncio.AbstractEventLoop | None:
     try:
         loop: asyncio.AbstractEventLoop = sys.modules["asyncio"].get_running_loop()
-    except (KeyError, AttributeError, RuntimeError):  # etcdutl runs without
+    except KeyError, AttributeError, RuntimeError:  # etcdutl runs without
         return None
     return loop
 
@@ -120,7 +119,7 @@ async def interrupt_event(grace_s: float | None = None) -> AsyncIterator[asyncio
         die_of_interrupts()
 
 
-async def unless_interrupted(event: asyncio.Event, work: Coroutine[Any, Any, T]) -> T | None:
+async def unless_interrupted[T](event: asyncio.Event, work: Coroutine[Any, Any, T]) -> T | None:
     """Return the result of `work`, or cancel it and return None if `event` is set first."""
     import asyncio  # noqa: PLC0415
 

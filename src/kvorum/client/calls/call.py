@@ -5,7 +5,9 @@ from __future__ import annotations
 from enum import Enum
 from typing import Final, Literal
 
-from kvorum.client.calls.methods import Method, RequestT, ResponseT
+from google.protobuf.message import Message
+
+from kvorum.client.calls.methods import Method
 from kvorum.client.calls.transport import Transport
 
 
@@ -27,7 +29,7 @@ class Service:
     def __init__(self, transport: Transport) -> None:
         self._transport = transport
 
-    async def _call(
+    async def _call[RequestT: Message, ResponseT: Message](
         self,
         method: Method[RequestT, ResponseT],
         request: RequestT,

@@ -17,11 +17,13 @@ from collections.abc import Awaitable, Callable
 from time import monotonic
 from typing import Any, Final
 
+from google.protobuf.message import Message
+
 from kvorum.client.calls.blocking import BlockingConnection
 from kvorum.client.calls.call_state import SilenceError
 from kvorum.client.calls.connection import Connection
 from kvorum.client.calls.endpoint import Endpoint
-from kvorum.client.calls.methods import Method, RequestT, ResponseT
+from kvorum.client.calls.methods import Method
 from kvorum.client.calls.retry import Deadline
 from kvorum.client.calls.stream import decode
 from kvorum.client.calls.token import REQUIRE_LEADER
@@ -63,7 +65,7 @@ class DirectCalls:
         self._calls_count = 0
         self._used_s = 0.0
 
-    async def unary(
+    async def unary[RequestT: Message, ResponseT: Message](
         self,
         method: Method[RequestT, ResponseT],
         request: RequestT,
@@ -102,7 +104,7 @@ class DirectCalls:
             finally:
                 self._lock.release()
 
-    def _attempt(
+    def _attempt[RequestT: Message, ResponseT: Message](
         self, method: Method[RequestT, ResponseT], request: RequestT, deadline: Deadline
     ) -> ResponseT | FirstAttempt:
         transport, options = self._transport, self.options

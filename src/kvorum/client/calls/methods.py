@@ -8,18 +8,15 @@ Source: docs/facts/client.md, "Methods".
 
 from __future__ import annotations
 
-from typing import Any, Generic, TypeVar
+from typing import Any
 
 from google.protobuf.message import Message
 
 from kvorum.proto import insight_pb2 as insight
 from kvorum.proto import rpc_pb2 as rpc
 
-RequestT = TypeVar("RequestT", bound=Message)
-ResponseT = TypeVar("ResponseT", bound=Message)
 
-
-class Method(Generic[RequestT, ResponseT]):
+class Method[RequestT: Message, ResponseT: Message]:
     """An RPC. It is safe to retry if it changes nothing (`is_read`), or `is_repeatable`."""
 
     __slots__ = ("is_read", "is_repeatable", "path", "request", "response")

@@ -8,7 +8,6 @@ from collections.abc import Awaitable, Callable, Iterator
 from math import isnan
 from numbers import Real
 from time import monotonic
-from typing import TypeVar
 
 from kvorum.client.calls.classify import Kind, is_transient, kind_of
 from kvorum.client.calls.endpoint import Endpoint, EndpointRing
@@ -22,8 +21,6 @@ from kvorum.client.errors import (
 )
 from kvorum.client.options import ClientOptions
 from kvorum.errors import NoLeaderError, UnavailableError, WireError
-
-T = TypeVar("T")
 
 OLD_REVISION_ATTEMPTS_MAX = 100
 """The deadline usually comes first. Source: etcd client/v3 (defaultUnaryMaxRetries)."""
@@ -116,7 +113,7 @@ class Backoff:
             return 0.0
         return next(self._delays)
 
-    async def persist(
+    async def persist[T](
         self,
         activity: str,
         attempt: Callable[[], Awaitable[T]],

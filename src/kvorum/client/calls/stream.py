@@ -3,11 +3,11 @@
 from __future__ import annotations
 
 import asyncio
-from typing import TYPE_CHECKING, Generic
+from typing import TYPE_CHECKING
 
-from google.protobuf.message import DecodeError
+from google.protobuf.message import DecodeError, Message
 
-from kvorum.client.calls.methods import Method, RequestT, ResponseT
+from kvorum.client.calls.methods import Method
 from kvorum.client.errors import ConnectionLostError, DeadlineExceededError
 from kvorum.errors import Code, StatusError, WireError
 
@@ -17,7 +17,7 @@ if TYPE_CHECKING:
     from kvorum.client.calls.token import Metadata, TokenSource
 
 
-class Stream(Generic[RequestT, ResponseT]):
+class Stream[RequestT: Message, ResponseT: Message]:
     """An open stream. At most one task may send, and one may receive."""
 
     __slots__ = ("_call", "_is_new", "_method", "_tokens", "endpoint", "token")
@@ -98,7 +98,9 @@ class Stream(Generic[RequestT, ResponseT]):
         self._call.cancel()
 
 
-def decode(method: Method[RequestT, ResponseT], message: bytes) -> ResponseT:
+def decode[RequestT: Message, ResponseT: Message](
+    method: Method[RequestT, ResponseT], message: bytes
+) -> ResponseT:
     """Parse a response.
 
     Raises:

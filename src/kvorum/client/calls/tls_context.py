@@ -103,7 +103,7 @@ def _load_pair_from_memory(context: ssl.SSLContext, pair: bytes) -> bool:
         return False
     try:
         context.load_cert_chain(f"/proc/self/fd/{descriptor}")
-    except (FileNotFoundError, PermissionError):
+    except FileNotFoundError, PermissionError:
         return False
     finally:
         os.close(descriptor)

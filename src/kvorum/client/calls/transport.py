@@ -10,6 +10,8 @@ from dataclasses import dataclass, replace
 from functools import partial
 from typing import Any, NamedTuple, NoReturn
 
+from google.protobuf.message import Message
+
 from kvorum.client.background import race
 from kvorum.client.calls.balancer import Balancer
 from kvorum.client.calls.call_state import CallState, SilenceError
@@ -24,8 +26,6 @@ from kvorum.client.calls.methods import (
     RANGE,
     STATUS,
     Method,
-    RequestT,
-    ResponseT,
     needs_leader,
 )
 from kvorum.client.calls.retry import Backoff, Deadline, Retry
@@ -149,7 +149,7 @@ class Transport:
             return ring.endpoints[0]
         return self.balancer.choose(asyncio.get_running_loop(), ring.next())
 
-    async def unary(
+    async def unary[RequestT: Message, ResponseT: Message](
         self,
         method: Method[RequestT, ResponseT],
         request: RequestT,
@@ -216,7 +216,7 @@ class Transport:
         others = again(timeout_s=deadline.left_s(), endpoint=endpoint, search_s=search.left_s())
         return await self._race(method, target, slow, others, report=report)
 
-    async def _race(
+    async def _race[RequestT: Message, ResponseT: Message](
         self,
         method: Method[RequestT, ResponseT],
         target: Endpoint,
@@ -260,7 +260,7 @@ class Transport:
         """Create the retry state for one request, which `seeks` a leader or not."""
         return Retry(self.options, ring, self._token, deadline, is_read=is_read, seeks_leader=seeks)
 
-    async def _attempt(
+    async def _attempt[RequestT: Message, ResponseT: Message](
         self,
         endpoint: Endpoint,
         method: Method[RequestT, ResponseT],
@@ -332,7 +332,7 @@ class Transport:
             )
             connection.member_ids = {(await ask()).header.member_id, (await ask()).header.member_id}
 
-    def _reject_size(
+    def _reject_size[RequestT: Message, ResponseT: Message](
         self, method: Method[RequestT, ResponseT], size_bytes: int, endpoint: Endpoint
     ) -> NoReturn:
         # Source: grpc-go, the error text of its send limit.
@@ -345,7 +345,7 @@ class Transport:
         self._report_failure(method, endpoint, error)
         raise error
 
-    def _report_failure(
+    def _report_failure[RequestT: Message, ResponseT: Message](
         self, method: Method[RequestT, ResponseT], endpoint: Endpoint, error: WireError
     ) -> None:
         if self._on_failure is not None:
@@ -381,7 +381,7 @@ class Transport:
                 raise
         return await login(timeout_s=deadline.left_s())
 
-    async def open_stream(
+    async def open_stream[RequestT: Message, ResponseT: Message](
         self, method: Method[RequestT, ResponseT], metadata: Metadata = ()
     ) -> Stream[RequestT, ResponseT]:
         """Open a bidirectional stream on the current endpoint.
@@ -414,7 +414,7 @@ class Transport:
         """
         self.ring.replace(texts)
 
-    async def server_stream(
+    async def server_stream[RequestT: Message, ResponseT: Message](
         self,
         method: Method[RequestT, ResponseT],
         request: RequestT,
@@ -449,7 +449,7 @@ class Transport:
             if raised is not None:
                 raise raised
 
-    async def _start_stream_at(
+    async def _start_stream_at[RequestT: Message, ResponseT: Message](
         self,
         endpoint: Endpoint,
         method: Method[RequestT, ResponseT],
@@ -512,7 +512,9 @@ class Transport:
         return Backoff(self.options, self.ring)
 
 
-async def _response(method: Method[RequestT, ResponseT], call: CallState) -> ResponseT:
+async def _response[RequestT: Message, ResponseT: Message](
+    method: Method[RequestT, ResponseT], call: CallState
+) -> ResponseT:
     return decode(method, await call.read_only())
 
 

@@ -24,7 +24,7 @@ from kvorum.proto.kv_pb2 import KeyValue
 from kvorum.proto.ranges import from_key_range, prefix_range
 
 Document = dict[str, Any]
-Documents = AsyncGenerator[Document, None]
+Documents = AsyncGenerator[Document]
 
 RESPONSE_BYTES = 400_000
 """A list ends after this much JSON, which keeps a response below 1 MB."""
@@ -100,7 +100,7 @@ class Call:
         readable = await readable_ranges(self.client, self.console.user, keys)
         return intersect(readable, from_key_range(self.key("start")))
 
-    def scan(self, ranges: list[Range], *, keys_only: bool) -> AsyncGenerator[KeyValue, None]:
+    def scan(self, ranges: list[Range], *, keys_only: bool) -> AsyncGenerator[KeyValue]:
         """Yield the keys of `ranges`, throttled unless the argument `fast` is set."""
         throttled = not self.flag("fast")
         return self.console.browser.scan(ranges, keys_only=keys_only, throttled=throttled)

@@ -125,7 +125,7 @@ async def _require_previewed(call: Call, revision: int) -> None:
     keys = deleted_range(call)
     try:
         page = await call.client.kv.get(*keys, revision=revision, count_only=True)
-    except (CompactedError, FutureRevisionError):
+    except CompactedError, FutureRevisionError:
         page = await call.client.kv.get(*keys, count_only=True)
         revision = page.header.revision
     if await range_digest(call, revision, page.count) != call.text("digest"):

@@ -16,15 +16,13 @@ Invariants
 from __future__ import annotations
 
 from random import Random
-from typing import Generic, TypeVar, final
-
-T = TypeVar("T")
+from typing import final
 
 _PRIORITY_BITS = 32
 
 
 @final
-class _Node(Generic[T]):
+class _Node[T]:
     __slots__ = ("end", "left", "max_end", "order", "priority", "right", "start", "values")
 
     def __init__(self, order: tuple[bytes, bytes], priority: int) -> None:
@@ -48,7 +46,7 @@ class _Node(Generic[T]):
 
 
 @final
-class IntervalMap(Generic[T]):
+class IntervalMap[T]:
     """Values by interval `[start, end)`; several values may share one interval.
 
     Cost, measured with 10,000 disjoint intervals: `stab` 2 µs, `add` 4 µs, `remove` 4 µs.
@@ -102,7 +100,7 @@ class IntervalMap(Generic[T]):
             node = later.pop()
 
 
-def _insert(root: _Node[T] | None, new: _Node[T]) -> _Node[T]:
+def _insert[T](root: _Node[T] | None, new: _Node[T]) -> _Node[T]:
     if root is None or new.priority > root.priority:
         new.left, new.right = _split(root, new.order)
         return new.refresh()
@@ -113,7 +111,7 @@ def _insert(root: _Node[T] | None, new: _Node[T]) -> _Node[T]:
     return root.refresh()
 
 
-def _remove(root: _Node[T] | None, old: _Node[T]) -> _Node[T] | None:
+def _remove[T](root: _Node[T] | None, old: _Node[T]) -> _Node[T] | None:
     assert root is not None, old.order
     if root is old:
         return _merge(root.left, root.right)
@@ -124,7 +122,7 @@ def _remove(root: _Node[T] | None, old: _Node[T]) -> _Node[T] | None:
     return root.refresh()
 
 
-def _split(
+def _split[T](
     root: _Node[T] | None, order: tuple[bytes, bytes]
 ) -> tuple[_Node[T] | None, _Node[T] | None]:
     """Split a tree into the nodes before `order` and the rest."""
@@ -137,7 +135,7 @@ def _split(
     return before, root.refresh()
 
 
-def _merge(before: _Node[T] | None, after: _Node[T] | None) -> _Node[T] | None:
+def _merge[T](before: _Node[T] | None, after: _Node[T] | None) -> _Node[T] | None:
     """Merge two trees. Every node of `before` must precede every node of `after`."""
     if before is None:
         return after

@@ -130,7 +130,7 @@ async def _busiest(client: Client, view: ClusterView, seconds: float) -> Busiest
             return await find_busiest(client, b"", seconds)
     except WireError as error:
         return describe(error)
-    except (TimeoutError, RefusedError):
+    except TimeoutError, RefusedError:
         return "the members did not respond"
 
 

@@ -20,7 +20,7 @@ Run = tuple[bool, str, str]
 
 def count_equal(old: Sequence[str], new: Sequence[str]) -> int:
     """Return the length of the common beginning."""
-    return sum(takewhile(bool, map(eq, old, new)))
+    return sum(takewhile(bool, map(eq, old, new, strict=False)))
 
 
 def align(old: str, new: str) -> list[Run]:

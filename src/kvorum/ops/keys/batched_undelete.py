@@ -31,7 +31,7 @@ async def needs_batches(client: Client, keys: Range, revision: int) -> bool:
 
 async def undelete_in_batches(
     client: Client, keys: Range, revision: int, *, without_lease: bool, dry_run: bool
-) -> AsyncGenerator[Batch, None]:
+) -> AsyncGenerator[Batch]:
     """Restore the keys that `revision` deleted and that are still missing, in key order.
 
     Raises:
@@ -47,7 +47,7 @@ async def undelete_in_batches(
 
 async def _plan(
     client: Client, keys: Range, revision: int
-) -> AsyncGenerator[tuple[Difference, Skip | None], None]:
+) -> AsyncGenerator[tuple[Difference, Skip | None]]:
     now = (await client.kv.get(keys[0], count_only=True)).header.revision
     if revision > now:
         raise ConfigError(f"there is no revision {revision} yet; the current one is {now}")
@@ -59,9 +59,7 @@ async def _plan(
             yield change, Skip.NEWER
 
 
-async def _read_deleted(
-    client: Client, keys: Range, revision: int
-) -> AsyncGenerator[KeyValue, None]:
+async def _read_deleted(client: Client, keys: Range, revision: int) -> AsyncGenerator[KeyValue]:
     has_keys = False
     try:
         async for change in differences(client, keys, revision - 1, revision):

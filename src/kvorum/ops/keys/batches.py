@@ -43,11 +43,11 @@ def guarded_size(kv: KeyValue) -> int:
 
 
 async def put_differences(
-    client: Client, changes: AsyncGenerator[Difference, None], begun: int, *, dry_run: bool
-) -> AsyncGenerator[Batch, None]:
+    client: Client, changes: AsyncGenerator[Difference], begun: int, *, dry_run: bool
+) -> AsyncGenerator[Batch]:
     """Give keys their `after` values, unless they have a lease or were written after `begun`."""
 
-    async def plan() -> AsyncGenerator[tuple[Difference, Skip | None], None]:
+    async def plan() -> AsyncGenerator[tuple[Difference, Skip | None]]:
         async for change in changes:
             live, new = change.before, change.after
             if new is None:
@@ -65,8 +65,8 @@ async def put_differences(
 
 
 async def group_changes(
-    planned: AsyncGenerator[tuple[Difference, Skip | None], None],
-) -> AsyncGenerator[Batch, None]:
+    planned: AsyncGenerator[tuple[Difference, Skip | None]],
+) -> AsyncGenerator[Batch]:
     """Yield batches that fit etcd's default limits, and each skipped change by itself."""
     changes: list[Difference] = []
     size_bytes = 0
@@ -86,9 +86,7 @@ async def group_changes(
         yield Batch(changes)
 
 
-async def apply_batch(
-    client: Client, batch: Batch, *, dry_run: bool
-) -> AsyncGenerator[Batch, None]:
+async def apply_batch(client: Client, batch: Batch, *, dry_run: bool) -> AsyncGenerator[Batch]:
     """Yield the parts of a batch as they are written or skipped."""
     if batch.skip or dry_run:
         yield batch
@@ -97,7 +95,7 @@ async def apply_batch(
             yield part
 
 
-async def _apply(client: Client, changes: Sequence[Difference]) -> AsyncGenerator[Batch, None]:
+async def _apply(client: Client, changes: Sequence[Difference]) -> AsyncGenerator[Batch]:
     """Halve a batch that fails, until it fits the member's limits or is the key at fault."""
     txn = client.kv.txn().when(*map(guard_of, changes)).then(*map(operation_of, changes))
     try:

@@ -112,7 +112,7 @@ class Browser:
         self._round_trip_s = inf
         self.throttle = Throttle()
 
-    async def children(self, prefix: bytes, ranges: Sequence[Range]) -> AsyncGenerator[Child, None]:
+    async def children(self, prefix: bytes, ranges: Sequence[Range]) -> AsyncGenerator[Child]:
         """Yield the children of a prefix within `ranges` in order, skipping the keys under each."""
         start, get = b"", self._getter(keys_only=True)
         for keys in ranges:
@@ -149,7 +149,7 @@ class Browser:
         revision: int = 0,
         keys_only: bool = False,
         throttled: bool = False,
-    ) -> AsyncGenerator[KeyValue, None]:
+    ) -> AsyncGenerator[KeyValue]:
         """Yield the keys of `ranges` in order. With revision 0, each page is current when read."""
         may_grow = await may_grow_pages(self._client, keys_only=keys_only)
         get, turn = await self._paced(keys_only=keys_only, throttled=throttled, revision=revision)

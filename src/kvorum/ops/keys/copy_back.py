@@ -28,7 +28,7 @@ from kvorum.proto.kv_pb2 import KeyValue
 
 async def copy_back(
     client: Client, copy: Client, keys: Range, revision: int, *, dry_run: bool
-) -> AsyncGenerator[Batch, None]:
+) -> AsyncGenerator[Batch]:
     """Give a range the values that it has in `copy` at `revision`; 0 is its current one.
 
     Raises:
@@ -42,7 +42,7 @@ async def copy_back(
         yield batch
 
 
-async def _read_live(client: Client, keys: Range, begun: int) -> AsyncGenerator[KeyValue, None]:
+async def _read_live(client: Client, keys: Range, begun: int) -> AsyncGenerator[KeyValue]:
     """Yield the keys as the command has found them, so that a guard also fails after a delete.
 
     If a compaction overtakes the read, the remaining keys are yielded as they are now.
@@ -62,7 +62,7 @@ async def _check_copy(client: Client, copy: Client, keys: Range, revision: int, 
     """Return the revision to read. A copy that can restore nothing must not look like a success."""
     try:
         found = await copy.kv.get(*keys, revision=revision, count_only=True)
-    except (CompactedError, FutureRevisionError):
+    except CompactedError, FutureRevisionError:
         raise ConfigError(
             f"the copy does not have revision {revision}; leave out --to-revision"
         ) from None

@@ -35,7 +35,7 @@ def digest_of(kv: KeyValue | None) -> str:
     return sha256(kv.value).hexdigest() if kv else ""
 
 
-async def digest_of_range(count: int, kvs: AsyncGenerator[KeyValue, None]) -> str:
+async def digest_of_range(count: int, kvs: AsyncGenerator[KeyValue]) -> str:
     """Return what identifies a range of `count` keys: their names, revisions and values."""
     digest, keys, size_bytes = sha256(b"%d" % count), 0, 0
     async with aclosing(kvs):

@@ -17,7 +17,7 @@ from kvorum.proto.rpc_pb2 import RangeRequest, RequestOp
 
 async def import_keys(
     client: Client, pairs: Mapping[bytes, bytes], *, dry_run: bool, stop: Event | None = None
-) -> AsyncGenerator[Batch, None]:
+) -> AsyncGenerator[Batch]:
     """Yield the batches as they are written or skipped.
 
     Raises:
@@ -29,7 +29,7 @@ async def import_keys(
     begun = await _current_revision(client, keys)
     unreadable: list[Difference] = []
 
-    async def differences() -> AsyncGenerator[Difference, None]:
+    async def differences() -> AsyncGenerator[Difference]:
         # Not as a range: the keys may be far apart, with many others or forbidden ones between.
         for start in range(0, len(keys), OPS_MAX):
             some = keys[start : start + OPS_MAX]

@@ -127,7 +127,7 @@ def decode(value: bytes, key: bytes = b"") -> dict[str, Any]:
 def _parse(value: bytes) -> dict[str, Any] | None:
     try:
         document = decode_object(value) if value.startswith(MAGIC) else json.loads(value)
-    except (ValueError, RecursionError):
+    except ValueError, RecursionError:
         return None
     return (
         document if isinstance(document, dict) and not _is_too_deep(document, DEPTH_MAX) else None

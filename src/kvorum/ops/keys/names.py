@@ -23,7 +23,7 @@ def parse_key(text: str) -> bytes:
     """
     try:
         return unquote(text.encode()) if text.startswith('"') else text.encode()
-    except (UnquoteError, UnicodeEncodeError):
+    except UnquoteError, UnicodeEncodeError:
         raise ConfigError('a quoted key must be a string literal like "a\\x00b"') from None
 
 

@@ -216,7 +216,7 @@ class Pager:
                 total, self._next = total + page.count, self._after_window
         return total
 
-    async def pages(self, *, may_grow: bool) -> AsyncGenerator[RangeResponse, None]:
+    async def pages(self, *, may_grow: bool) -> AsyncGenerator[RangeResponse]:
         """Yield the remaining pages. With `may_grow`, they are large while the values are small."""
         limit = PAGE_KEYS
         while True:

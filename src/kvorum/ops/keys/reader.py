@@ -38,7 +38,7 @@ read_progress: ContextVar[ProgressCallback | None] = ContextVar("read_progress",
 
 async def read(
     client: Client, keys: Range, revision: int = 0, *, keys_only: bool = False
-) -> AsyncGenerator[KeyValue, None]:
+) -> AsyncGenerator[KeyValue]:
     """Yield the keys of a range in order, page by page.
 
     With revision 0, each page is read at the then current revision.
@@ -84,7 +84,7 @@ async def may_be_stock(client: Client) -> bool:
         return True
 
 
-async def read_versions(client: Client, key: bytes, until: int) -> AsyncGenerator[KeyValue, None]:
+async def read_versions(client: Client, key: bytes, until: int) -> AsyncGenerator[KeyValue]:
     """Yield a key's values from the revision `until` back to its creation or a compaction."""
     with suppress(CompactedError):
         while until and (kvs := (await client.kv.get(key, revision=until)).kvs):
@@ -118,7 +118,7 @@ async def _has_revision(client: Client, key: bytes, revision: int) -> bool:
 
 async def changes(
     client: Client, keys: Range, since: int, until: int, *, ends_there: bool = False
-) -> AsyncGenerator[Event, None]:
+) -> AsyncGenerator[Event]:
     """Yield the events of a range in the revisions `(since, until]`, in order.
 
     Pass `ends_there` if one of the keys is known to have changed in the revision `until`. On
@@ -200,16 +200,14 @@ class Difference:
     after: KeyValue | None
 
 
-def differences(
-    client: Client, keys: Range, before: int, after: int
-) -> AsyncGenerator[Difference, None]:
+def differences(client: Client, keys: Range, before: int, after: int) -> AsyncGenerator[Difference]:
     """Yield the keys whose value or lease differs between two revisions, in key order."""
     return compare_reads(read(client, keys, before), read(client, keys, after))
 
 
 async def compare_reads(
-    old: AsyncGenerator[KeyValue, None], new: AsyncGenerator[KeyValue, None]
-) -> AsyncGenerator[Difference, None]:
+    old: AsyncGenerator[KeyValue], new: AsyncGenerator[KeyValue]
+) -> AsyncGenerator[Difference]:
     """Yield the keys whose value or lease differs between two results of `read`."""
     left, right = await anext(old, None), await anext(new, None)
     while left is not None or right is not None:

@@ -144,7 +144,7 @@ class LocalMember:
             pid = int(self._pid_path.read_text())
             # The pid may have been reused.
             args = Path(f"/proc/{pid}/cmdline").read_bytes().split(b"\0")
-        except (OSError, ValueError):
+        except OSError, ValueError:
             return None
         return pid if os.fsencode(f"--data-dir={self.data_dir}") in args else None
 

@@ -9,7 +9,6 @@ import asyncio
 from collections.abc import Awaitable, Callable, Sequence
 from contextlib import suppress
 from functools import partial
-from typing import TypeVar
 
 from kvorum.client import Client
 from kvorum.errors import (
@@ -46,13 +45,12 @@ ALREADY_APPLIED = (
     MemberNotLearnerError,
 )
 
-T = TypeVar("T")
 
 StartCallback = Callable[[NewMember, str], None]
 """Called when a new member must be started, with its `--initial-cluster`."""
 
 
-async def retry_member_change(change: Callable[[], Awaitable[T]]) -> T | None:
+async def retry_member_change[T](change: Callable[[], Awaitable[T]]) -> T | None:
     """Retry a membership RPC while the cluster is unavailable or unhealthy.
 
     Retrying is safe: a change that is already applied, by this or a concurrent command, is

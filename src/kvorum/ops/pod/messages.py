@@ -138,7 +138,7 @@ class PodLog:
             return "this volume is empty"
         try:
             state = read_raft_state(self._pod.directories.data)
-        except (KvorumError, OSError):
+        except KvorumError, OSError:
             return "this volume's WAL is unreadable"
         own = next((one for one in state.members if one.id == facts.data.member_id), None)
         role = "a voter's" if own and not own.is_learner else "no voter's"

@@ -3,7 +3,6 @@
 import asyncio
 from collections.abc import Callable
 from dataclasses import replace
-from typing import TypeVar
 
 from kvorum.datadir.raft_state import read_raft_state
 from kvorum.errors import CorruptionError, DecodeError, KvorumError
@@ -14,8 +13,6 @@ from kvorum.ops.pod.facts import Facts, History, Peer
 from kvorum.ops.pod.quorum import Miss, Quorum, QuorumFinder
 from kvorum.ops.pod.release import REPLICAS_MAX
 from kvorum.ops.pod.settings import PodSettings
-
-T = TypeVar("T")
 
 
 class Observer:
@@ -53,7 +50,7 @@ class Observer:
     async def read_replicas(self) -> int | None:
         return await self._ask_api(self._pod.release.read_replicas)
 
-    async def _ask_api(self, read: Callable[[], T]) -> T | None:
+    async def _ask_api[T](self, read: Callable[[], T]) -> T | None:
         try:
             return await asyncio.to_thread(read)
         except KvorumError as error:
@@ -86,7 +83,7 @@ class Observer:
     async def _read_history(self, is_running: bool) -> History | None:
         try:
             state = await asyncio.to_thread(read_raft_state, self._pod.directories.data)
-        except (CorruptionError, DecodeError):
+        except CorruptionError, DecodeError:
             if is_running:
                 raise
             return None  # `etcd` reads the same files, and will report the damage

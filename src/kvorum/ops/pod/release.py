@@ -78,7 +78,7 @@ class Release(NamedTuple):
                 has_peers=bool(int(data.get("has-peers") or "0")),
                 recover_from=None if source is None else self._ordinal_of(source),
             )
-        except (KeyError, ValueError):
+        except KeyError, ValueError:
             raise OperationError(f"the ConfigMap {self.record_name} is damaged") from None
 
     def write_record(self, record: Record) -> None:

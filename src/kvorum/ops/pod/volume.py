@@ -94,7 +94,7 @@ def is_auth_enabled(data_dir: Path) -> bool:
     try:
         with open_input(database_of(data_dir)) as database:
             return database.get(AUTH.name, AUTH_ENABLED) == b"\x01"
-    except (FileNotFoundError, ConfigError, CorruptionError):
+    except FileNotFoundError, ConfigError, CorruptionError:
         return False
 
 

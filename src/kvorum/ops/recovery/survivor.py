@@ -121,7 +121,7 @@ class Survivor:
             snapshots = valid_snapshot_entries(self.wal_dir) if self.member_id else []
             try:
                 log = read_wal(self.wal_dir, [one for one in snapshots if one.index <= index][-1])
-            except (IndexError, CorruptionError):
+            except IndexError, CorruptionError:
                 return None
             # A snapshot that came from a leader replaces the entries before it, which may be stale.
             terms = {entry.index: entry.term for entry in log.entries}
@@ -133,7 +133,7 @@ class Survivor:
         """Return whether it has v2 keys; None if its Raft snapshot or its WAL is unusable."""
         try:
             return bool(read_v2_data(self.database.parent, self.wal_dir).keys())
-        except (KvorumError, OSError):
+        except KvorumError, OSError:
             return None
 
 

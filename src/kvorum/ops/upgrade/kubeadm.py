@@ -140,7 +140,7 @@ class Kubeadm:
             )
         except ConfigError as error:
             raise OperationError(f"{error}; repair that entry of the ConfigMap") from None
-        except (ValueError, LookupError, TypeError, AttributeError):
+        except ValueError, LookupError, TypeError, AttributeError:
             raise OperationError(
                 f"the ConfigMap has no valid {_DOCUMENT}; repair that entry"
             ) from None

@@ -15,7 +15,7 @@ import json
 from collections.abc import Callable
 from contextlib import suppress
 from dataclasses import dataclass
-from typing import Final, NoReturn, TypeVar
+from typing import Final, NoReturn
 
 from kvorum.errors import ConfigError, WireError
 from kvorum.ops.cluster_status import ClusterView, fetch_cluster_status
@@ -30,7 +30,6 @@ from kvorum.ops.upgrade.target import Target
 from kvorum.proto.versions import Version, parse_version
 from kvorum.threads import start_call
 
-T = TypeVar("T")
 Check = Callable[[], str | None]
 
 CHECK_INTERVAL_S: Final = 0.5
@@ -280,6 +279,6 @@ class MemberRestart:
         await race(poll_until(look, wait_s or self.rolling.wait_s, failure), keep_checking())
 
 
-async def _in_thread(call: Callable[[], T]) -> T:
+async def _in_thread[T](call: Callable[[], T]) -> T:
     """Make a blocking call, without holding up the renewals of this run's turn, or Ctrl-C."""
     return await asyncio.wrap_future(start_call(call))

@@ -120,7 +120,7 @@ def _check_crl(path: Path, version: Version) -> str:
         return ""
     try:
         first_field = der.sequence(der.sequence(read_file(path))[0].encode())[0]
-    except (ValueError, IndexError):
+    except ValueError, IndexError:
         return "is not DER (convert it with `openssl crl -outform DER`)"
     if first_field.tag != der.INTEGER:  # version 1 omits its number
         return "is a CRL of version 1 (issue it with a CRL number)"

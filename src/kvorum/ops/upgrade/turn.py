@@ -63,7 +63,7 @@ class Turns:
         except LeaseExistsError:
             self._has_seen_quorum = True
             return _WAITING
-        except (NoSpaceError, CorruptClusterError):  # the way back must stay open
+        except NoSpaceError, CorruptClusterError:  # the way back must stay open
             self._report(
                 "note: during an alarm, runs on several machines cannot wait for each other, so"
                 " run this on one machine at a time"

@@ -13,7 +13,7 @@ from collections.abc import Awaitable, Callable, Hashable, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field
 from functools import partial
-from typing import Final, TypeVar
+from typing import Final
 
 from kvorum.client import Client
 from kvorum.errors import Code, CompactedError, WireError, status_of
@@ -32,8 +32,6 @@ PAUSE_S: Final = 0.5
 CONFIRMATIONS: Final = 3
 HASH_ROUNDS: Final = 3
 HASH_KV_SINCE: Final = Version(3, 3)
-
-T = TypeVar("T")
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -278,7 +276,7 @@ class _Comparer:
         verdict = Verdict.diverged("; ".join(outliers.values()))
         return Comparison(verdict=verdict, outliers=outliers if 2 * count > len(values) else {})
 
-    async def _each(self, read: Callable[[MemberView], Awaitable[T]]) -> dict[int, T]:
+    async def _each[T](self, read: Callable[[MemberView], Awaitable[T]]) -> dict[int, T]:
         tasks = [asyncio.ensure_future(read(member)) for member in self.members]
         try:
             results = await asyncio.gather(*tasks)

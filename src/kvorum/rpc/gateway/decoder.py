@@ -65,7 +65,7 @@ def to_protobuf(kind: Any, body: bytes, dialect: Dialect, size_max: int) -> byte
         raise BodyError(error.message[:MAX_ERROR_CHARS]) from None
     try:
         raw: bytes = message.SerializeToString()
-    except (ProtobufError, RecursionError):
+    except ProtobufError, RecursionError:
         raise StatusError(Code.INVALID_ARGUMENT, TOO_DEEP) from None
     if len(raw) > size_max:
         raise too_large(len(raw), size_max)
@@ -80,7 +80,7 @@ def from_protobuf(kind: Any, raw: bytes) -> Any:
     """
     try:
         return parse_inline(kind, raw)
-    except (ProtobufError, RecursionError):
+    except ProtobufError, RecursionError:
         raise StatusError(Code.INVALID_ARGUMENT, TOO_DEEP) from None
 
 

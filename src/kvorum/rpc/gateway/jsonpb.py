@@ -78,7 +78,7 @@ def parse_first(text: str, *, pairs: bool = False) -> Any:
         return None
     try:
         return (_parse_pairs if pairs else _parse)(text, start)[0]
-    except (json.JSONDecodeError, _ConstantError):
+    except json.JSONDecodeError, _ConstantError:
         raise JsonError(fault(text[start:])) from None
     except RecursionError:
         raise JsonError(TOO_DEEP) from None
@@ -182,7 +182,7 @@ def _unquoted(text: str) -> Any:
         return Number(text)  # by far the usual case
     try:
         value, end = _parse(text, _skip_space(text, 0))
-    except (json.JSONDecodeError, _ConstantError, RecursionError):
+    except json.JSONDecodeError, _ConstantError, RecursionError:
         raise JsonError(whole_fault(text)) from None
     if _skip_space(text, end) < len(text):
         raise JsonError(whole_fault(text))

@@ -13,7 +13,7 @@ import inspect
 from collections import OrderedDict, deque
 from collections.abc import Awaitable, Callable, Mapping
 from functools import partial
-from typing import Any, Final, Generic, Protocol, TypeVar
+from typing import Any, Final, Protocol
 
 from kvorum.clock import monotonic_s
 from kvorum.errors import TooManyRequestsError, WireError
@@ -43,7 +43,6 @@ CACHED_TOKEN_BYTES_MAX: Final = 4096
 HELD_MAX: Final = 100
 """Messages that a stream may queue while this member catches up with the Raft log."""
 
-ApiT = TypeVar("ApiT", bound=GatedApi)
 _MethodKey = tuple[str, bytes | None, bytes | None]
 """The path, the token and the common name."""
 
@@ -58,7 +57,7 @@ class CallersMethods(Protocol):
     def stream(self, path: str, headers: Headers, common_name: bytes | None) -> StreamMethod: ...
 
 
-class Callers(Generic[ApiT]):
+class Callers[ApiT: GatedApi]:
     """Binds methods to each caller's permissions.
 
     Args:

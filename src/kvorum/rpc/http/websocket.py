@@ -48,7 +48,7 @@ def accept(request: HttpRequest) -> HeaderList | None:
     key = request.header(b"sec-websocket-key")
     try:
         is_valid = len(base64.b64decode(key, validate=True)) == _KEY_BYTES
-    except (binascii.Error, ValueError):
+    except binascii.Error, ValueError:
         is_valid = False
     if not is_valid or request.method != "GET" or request.header(b"sec-websocket-version") != "13":
         return None

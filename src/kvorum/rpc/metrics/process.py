@@ -137,7 +137,7 @@ def start_unix_s() -> float:
             for line in Path("/proc/stat").read_text().splitlines()
             if line.startswith("btime")
         )
-    except (OSError, StopIteration):
+    except OSError, StopIteration:
         return _STARTED_UNIX_S
     return booted + ticks / os.sysconf("SC_CLK_TCK")
 

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from collections.abc import Callable, Sequence
 from contextlib import closing
-from typing import TypeVar
 
 from kvorum.mvcc import checks
 from kvorum.mvcc.store import Store
@@ -13,8 +12,6 @@ from kvorum.proto.rpc_pb2 import TxnRequest
 from kvorum.server.scheduling.fair_semaphore import FairSemaphore
 from kvorum.server.scheduling.inline_reads import RangeReader
 from kvorum.server.scheduling.time_budget import current_client, next_turn
-
-_T = TypeVar("_T")
 
 
 class TxnChecker:
@@ -26,7 +23,7 @@ class TxnChecker:
         self._thread = FairSemaphore(1)
         self._long_check = FairSemaphore(1)
 
-    async def on_thread(self, check: Callable[[], _T]) -> _T:
+    async def on_thread[T](self, check: Callable[[], T]) -> T:
         """Run a check that reads only the request."""
         return await self._thread.run_on_thread(current_client.get(), check)
 

@@ -22,7 +22,7 @@ from kvorum.server.concurrency.interface import (
 from kvorum.server.concurrency.watch_reader import WatchReader
 
 
-async def observe(server: ConcurrencyClient, name: bytes) -> AsyncGenerator[bytes, None]:
+async def observe(server: ConcurrencyClient, name: bytes) -> AsyncGenerator[bytes]:
     """Yield encoded LeaderResponses until closed (`aclosing`).
 
     Raises:

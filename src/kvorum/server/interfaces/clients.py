@@ -8,7 +8,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
 from dataclasses import dataclass
-from typing import TYPE_CHECKING, Any, NamedTuple, Protocol, TypeVar
+from typing import TYPE_CHECKING, Any, NamedTuple, Protocol
 
 from kvorum.errors import Code, StatusError, WireError
 from kvorum.server.interfaces.proposal import Proposal
@@ -156,9 +156,6 @@ class GatedApi(Protocol):
     def access(self) -> AuthGate: ...
 
 
-ApiT_co = TypeVar("ApiT_co", covariant=True)
-
-
 class AuthState(Protocol):
     """The part of the auth store that every RPC reads."""
 
@@ -166,7 +163,7 @@ class AuthState(Protocol):
     """Whether authentication is enabled."""
 
 
-class CallerResolver(Protocol[ApiT_co]):
+class CallerResolver[ApiT](Protocol):
     """Authenticates callers and creates their API objects."""
 
     @property
@@ -180,7 +177,7 @@ class CallerResolver(Protocol[ApiT_co]):
         """Return whether the token may come from a login that is not applied here yet."""
         ...
 
-    def api(self, caller: Callable[[], Caller], token: bytes | None = None) -> ApiT_co:
+    def api(self, caller: Callable[[], Caller], token: bytes | None = None) -> ApiT:
         """Return the API for one caller. `caller` resolves `token`, again for every check."""
         ...
 

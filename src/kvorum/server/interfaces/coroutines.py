@@ -5,14 +5,12 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Awaitable, Callable, Generator
 from contextlib import suppress
-from typing import Any, Generic, NoReturn, TypeVar
+from typing import Any, NoReturn
 
 from kvorum.errors import WireError, drop_tracebacks
 
-T = TypeVar("T")
 
-
-class Deferred(Generic[T]):
+class Deferred[T]:
     """Calls `start` when it is awaited. Unlike a coroutine, it may be dropped without a warning."""
 
     __slots__ = ("_start",)
@@ -39,7 +37,7 @@ def cancel_and_forget(future: asyncio.Future[Any]) -> None:
         future.add_done_callback(discard_error)
 
 
-async def shared_result(future: asyncio.Future[T]) -> T:
+async def shared_result[T](future: asyncio.Future[T]) -> T:
     """Await a future that goes on if the caller is cancelled.
 
     `asyncio.shield` prints a traceback if it fails after that.

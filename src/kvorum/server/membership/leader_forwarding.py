@@ -15,7 +15,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Awaitable, Callable
-from typing import Final, Protocol, TypeVar
+from typing import Final, Protocol
 
 from kvorum.clock import monotonic_s
 from kvorum.cluster.member import Member
@@ -45,8 +45,6 @@ from kvorum.server.scheduling.poller import POLL_INTERVAL_S, Poller
 
 RETRY_S: Final = POLL_INTERVAL_S / 2
 """The least time between two retries, which allows one at each poll. etcd retries every 50 ms."""
-
-T = TypeVar("T")
 
 
 class LeaderSource(Protocol):
@@ -134,7 +132,7 @@ class LeaderForwarder:
         if self._queries is not None:
             self._queries.close()
 
-    def _while_leading(self, leader: Member, attempt: Awaitable[T]) -> Awaitable[T]:
+    def _while_leading[T](self, leader: Member, attempt: Awaitable[T]) -> Awaitable[T]:
         def is_replaced() -> bool:
             # A member that only misses some heartbeats may still get its response.
             leader_id = self._node.lease_leader_id()
@@ -142,7 +140,7 @@ class LeaderForwarder:
 
         return self._poller.cancel_when(is_replaced, attempt)
 
-    async def _request(
+    async def _request[T](
         self,
         leader_id: Callable[[], int],
         call: Callable[[PeerApiClient, Member], Awaitable[T]],
@@ -169,7 +167,7 @@ class LeaderForwarder:
                                 raise final from None
                             finally:
                                 del final  # its traceback refers to this frame
-                    except (PeerError, NotLeaderError, TimeoutError):
+                    except PeerError, NotLeaderError, TimeoutError:
                         pass  # the leader is down, or was replaced
                     if leader_id() == tried_id:
                         await self._wait_retry(leader_id, tried_id)

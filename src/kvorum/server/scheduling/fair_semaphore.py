@@ -11,11 +11,9 @@ from collections import OrderedDict
 from collections.abc import AsyncIterator, Callable, Hashable
 from contextlib import asynccontextmanager
 from math import inf
-from typing import TypeVar, final
+from typing import final
 
 from kvorum.errors import TooManyRequestsError
-
-T = TypeVar("T")
 
 
 @final
@@ -49,7 +47,7 @@ class FairSemaphore:
         finally:
             self._release()
 
-    async def run(self, user: Hashable, start: Callable[[], asyncio.Future[T]]) -> T:
+    async def run[T](self, user: Hashable, start: Callable[[], asyncio.Future[T]]) -> T:
         """Start work in a slot, and return its result. Raises the errors of `acquire`.
 
         Once started, the work goes on and keeps its slot even if the caller is cancelled. A thread
@@ -68,11 +66,11 @@ class FairSemaphore:
         finally:
             del work  # if it has failed, it refers to this frame through its traceback
 
-    async def run_on_thread(self, user: Hashable, work: Callable[[], T]) -> T:
+    async def run_on_thread[T](self, user: Hashable, work: Callable[[], T]) -> T:
         """Like `run`, for a blocking function."""
         return await self.run(user, lambda: asyncio.get_running_loop().run_in_executor(None, work))
 
-    def _on_done(self, work: asyncio.Future[T]) -> None:
+    def _on_done[T](self, work: asyncio.Future[T]) -> None:
         if not work.cancelled():
             work.exception()  # mark as retrieved: the caller may have gone
         self._release()

@@ -9,11 +9,9 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
-from typing import Final, TypeVar
+from typing import Final
 
 POLL_INTERVAL_S: Final = 0.05
-
-T = TypeVar("T")
 
 
 class Poller:
@@ -28,7 +26,7 @@ class Poller:
         with suppress(TimeoutError):
             await self.cancel_when(condition, asyncio.get_running_loop().create_future())
 
-    async def cancel_when(self, condition: Callable[[], bool], work: Awaitable[T]) -> T:
+    async def cancel_when[T](self, condition: Callable[[], bool], work: Awaitable[T]) -> T:
         """Await `work`, as `asyncio.wait_for` does, with a condition in place of the timeout.
 
         Raises:

@@ -32,7 +32,7 @@ def run_worker(work: Callable[[BoltFile, list[str]], None], arguments: list[str]
     try:
         with BoltFile(Path(name), int(fd), [unpack_meta(bytes.fromhex(meta))]) as source:
             work(source, own)
-    except (NotWantedError, BrokenPipeError):
+    except NotWantedError, BrokenPipeError:
         return 1
     except (KvorumError, OSError, MemoryError) as error:
         sys.stderr.write(f"{describe_error(error)}\n")

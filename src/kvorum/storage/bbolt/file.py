@@ -176,7 +176,7 @@ def is_bolt(path: Path) -> bool:
         return False
     try:
         return any(has_magic(_read_at_meta(path, fd, place)) for place in (0, *_PAGE_SIZES))
-    except (CorruptionError, OSError):
+    except CorruptionError, OSError:
         return False
     finally:
         os.close(fd)

@@ -9,7 +9,7 @@ from __future__ import annotations
 import struct
 from bisect import bisect_right
 from collections.abc import Callable, Generator, Iterator
-from typing import Final, TypeAlias, final
+from typing import Final, final
 
 from kvorum.storage.bbolt.format import (
     BRANCH,
@@ -49,7 +49,7 @@ class Branch:
         self.page_id, self.run = page_id, run
 
 
-Node: TypeAlias = Branch | int
+type Node = Branch | int
 """A leaf is its page ID."""
 
 

@@ -204,7 +204,7 @@ class World:
             self.terminate(pod)
         try:
             pod.coroutine.send(None)
-        except (StopIteration, Killed):
+        except StopIteration, Killed:
             self.kill(pod)
         except OperationError:
             assert pod.process.returncode == 1

@@ -19,7 +19,7 @@ from kvorum.errors import NoLeaderError, NotSupportedForLearnerError, StatusErro
 from tests.support.client.fakes import FakeMember, Proxy, serving
 from tests.support.dns import Zone, black_hole
 from tests.support.programs import run_python
-from tests.support.waiting import async_wait_until, in_time
+from tests.support.waiting import async_wait_until
 from tests.unit.client.calls.h2_server import ECHO, EchoServer
 from tests.unit.client.calls.test_transport_failover import HOUR_S, answering, refusing
 
@@ -73,7 +73,7 @@ async def test_first_stream_passes_over_a_hung_member() -> None:
     async with linked(answering()) as link, EchoServer().serving() as server:
         link.is_up.clear()
         async with Client([link.endpoint, server.endpoint], options=PATIENT) as client:
-            stream = await in_time(client.transport.open_stream(ECHO), 30)
+            stream = await asyncio.wait_for(client.transport.open_stream(ECHO), 30)
             assert stream.endpoint.text == client.transport.ring.current.text == server.endpoint
 
 

@@ -29,7 +29,7 @@ from kvorum.http2.frames import U32, frame
 from kvorum.http2.hpack import literal
 from kvorum.proto.rpc_pb2 import PutRequest
 from tests.support.seeds import seeds
-from tests.support.waiting import async_wait_until, in_time
+from tests.support.waiting import async_wait_until
 from tests.unit.client.calls.h2_server import ECHO, HEADERS, EchoServer, Peer
 from tests.unit.client.conftest import Clock
 
@@ -242,7 +242,7 @@ async def test_client_works_in_further_event_loops_and_disconnects_when_dropped(
         await echo(transport)
         del transport
         gc.collect()
-        await in_time(server.peers[2].closed, WAIT_S)
+        await asyncio.wait_for(server.peers[2].closed, WAIT_S)
 
 
 def damaged_response(rng: random.Random) -> bytes:

@@ -19,7 +19,7 @@ from kvorum.rpc.endpoints.app import Endpoints
 from kvorum.rpc.http.messages import HttpRequest, HttpResponse
 from kvorum.rpc.metrics.calls import CallMetrics
 from kvorum.server.metrics.family import Values
-from tests.support.waiting import TIMEOUT_S, in_time
+from tests.support.waiting import TIMEOUT_S
 
 V3_4, V3_5, V3_6 = Version(3, 4), Version(3, 5), Version(3, 6)
 
@@ -251,7 +251,7 @@ async def test_profile_samples_stacks_and_is_exclusive() -> None:
     first = asyncio.create_task(client.ask("/debug/pprof/profile?seconds=0.2"))
     await asyncio.sleep(0)
     assert (await client.ask("/debug/pprof/profile?seconds=0.2")).status == 503
-    response = await in_time(first, TIMEOUT_S)
+    response = await asyncio.wait_for(first, TIMEOUT_S)
     line = response.body.decode().splitlines()[0]
     stack, count = line.rsplit(" ", 1)
     assert int(count) > 0

@@ -10,7 +10,7 @@ import signal
 import sys
 from collections.abc import Awaitable
 from types import FrameType
-from typing import Any, TypeVar
+from typing import Any
 
 import pytest
 from wsproto.events import TextMessage
@@ -21,7 +21,7 @@ from kvorum.rpc.gateway import decoder, stream, values
 from kvorum.rpc.gateway.values import ValueReader
 from kvorum.rpc.http.http1 import WAITING_BYTES_MAX
 from tests.support.seeds import seeds
-from tests.support.waiting import TIMEOUT_S, async_wait_until, in_time
+from tests.support.waiting import TIMEOUT_S, async_wait_until
 from tests.unit.rpc.gateway.test_gateway_websocket import opened
 from tests.unit.rpc.gateway_client import (
     KEEP_ALIVE,
@@ -32,14 +32,12 @@ from tests.unit.rpc.gateway_client import (
     serve,
 )
 
-T = TypeVar("T")
-
 V3_5, V3_6 = Version(3, 5, 1), Version(3, 6, 0)
 MAX_CALLS_PER_TURN = 60_000
 BAD_FILTERS = '{"create_request":{"filters":[' + "0," * 90_000 + "{}]}}"
 
 
-async def in_short_turns(work: Awaitable[T]) -> T:
+async def in_short_turns[T](work: Awaitable[T]) -> T:
     """Await `work`, and check how many functions are called in one turn of the event loop."""
     turn, calls = asyncio.BaseEventLoop._run_once.__code__, [0]
 
@@ -158,7 +156,7 @@ async def test_worker_outlives_cancelled_callers_unless_it_hangs(
     workers: Any = server.gateway.decoder
 
     async def worker_that_decodes() -> Any:
-        raw = await in_time(workers.decode_later(RangeRequest, b'{"limit":1}'), TIMEOUT_S)
+        raw = await asyncio.wait_for(workers.decode_later(RangeRequest, b'{"limit":1}'), TIMEOUT_S)
         assert RangeRequest.FromString(raw).limit == 1
         return workers._worker._process
 

@@ -9,7 +9,7 @@ import pytest
 from kvorum.clock import monotonic_s
 from kvorum.rpc.grpc import deadlines as module
 from kvorum.rpc.grpc.deadlines import Deadlines
-from tests.support.waiting import TIMEOUT_S, in_time
+from tests.support.waiting import TIMEOUT_S
 
 
 class Waiting:
@@ -25,7 +25,7 @@ async def test_calls_expire_in_deadline_order_and_never_early() -> None:
     calls = [Waiting() for _ in range(3)]
     for call, after_s in zip(calls, (0.12, 0.0, 0.06), strict=True):
         deadlines.add(call, begun_s + after_s)
-    ended_s = await in_time(asyncio.gather(*(call.ended for call in calls)), TIMEOUT_S)
+    ended_s = await asyncio.wait_for(asyncio.gather(*(call.ended for call in calls)), TIMEOUT_S)
     assert ended_s[1] <= ended_s[2] <= ended_s[0]
     assert ended_s[0] >= begun_s + 0.12
     assert ended_s[2] >= begun_s + 0.06
@@ -38,7 +38,7 @@ async def test_discarded_call_does_not_expire(monkeypatch: pytest.MonkeyPatch) -
     deadlines.add(answered, monotonic_s())
     deadlines.discard(answered, None)
     deadlines.add(late, monotonic_s())
-    await in_time(late.ended, TIMEOUT_S)
+    await asyncio.wait_for(late.ended, TIMEOUT_S)
     assert not answered.ended.done()
 
 
@@ -54,6 +54,6 @@ async def test_expiring_call_may_discard_another(monkeypatch: pytest.MonkeyPatch
     first, third = First(), Waiting()
     for call in (first, second, third):
         deadlines.add(call, monotonic_s())
-    await in_time(third.ended, TIMEOUT_S)
+    await asyncio.wait_for(third.ended, TIMEOUT_S)
     assert first.ended.done()
     assert not second.ended.done()

@@ -16,7 +16,7 @@ from kvorum.rpc.http import http1
 from kvorum.rpc.http.messages import HttpRequest, HttpResponse
 from kvorum.rpc.listener import Listener, bind
 from tests.support.rpc.peer import Log
-from tests.support.waiting import TIMEOUT_S, in_time
+from tests.support.waiting import TIMEOUT_S
 from tests.unit.rpc import gateway_client
 
 
@@ -45,7 +45,7 @@ class Client(gateway_client.Client):
     async def ends(self) -> bytes:
         """What comes before the server closes."""
         try:
-            return await in_time(self.reader.read(), TIMEOUT_S)
+            return await asyncio.wait_for(self.reader.read(), TIMEOUT_S)
         except ConnectionError:
             return b""
 

@@ -19,7 +19,6 @@ from kvorum.proto.raft_auth_pb2 import (
 from kvorum.server.api import credentials
 from kvorum.server.server import EtcdServer
 from tests.support.server.members import DEADLINE_S, running
-from tests.support.waiting import in_time
 
 PASSWORD = b"a password that is looked for"
 
@@ -66,7 +65,7 @@ async def test_password_hashing_queue_is_bounded(
         api = server.api
         requests = [AuthUserAddRequest(name=b"%d" % n, password=b"x") for n in range(4)]
         answers = asyncio.gather(*map(api.user_add, requests), return_exceptions=True)
-        told = [type(answer) for answer in await in_time(answers, DEADLINE_S)]
+        told = [type(answer) for answer in await asyncio.wait_for(answers, DEADLINE_S)]
         assert told == [bytes, bytes, TooManyRequestsError, TooManyRequestsError]
         assert server.state.auth.user_names() == [b"0", b"1"]
 

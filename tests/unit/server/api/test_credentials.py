@@ -29,7 +29,7 @@ from kvorum.server.scheduling.long_reads import await_response
 from tests.support.rows import apply_range
 from tests.support.seeds import seeds
 from tests.support.server.members import DEADLINE_S, running
-from tests.support.waiting import async_wait_until, in_time
+from tests.support.waiting import async_wait_until
 from tests.unit.server.api.test_authorization import enable_auth, services
 
 pytestmark = [pytest.mark.pure, pytest.mark.usefixtures("forked_workers")]
@@ -210,7 +210,7 @@ class Member:
         return tasks
 
     async def finish(self, tasks):
-        errors = await in_time(asyncio.gather(*tasks), DEADLINE_S)
+        errors = await asyncio.wait_for(asyncio.gather(*tasks), DEADLINE_S)
         held = rpc.DeleteRangeRequest(key=b"held/", range_end=b"held0")
         await self.change("delete_range", held)
         return errors
@@ -379,7 +379,7 @@ async def test_denied_lock_waiter_keeps_its_position_as_in_stock(member):
     with pytest.raises(WireError, match="invalid auth token"):
         await waiting
     retry = member.call(await member.log_in(b"bob"), LOCK, request)
-    assert b"held/1" in await in_time(retry, DEADLINE_S)
+    assert b"held/1" in await asyncio.wait_for(retry, DEADLINE_S)
 
 
 @pytest.mark.parametrize(("lease", "is_cancelled"), [(1, True), (0, True), (0, False)])

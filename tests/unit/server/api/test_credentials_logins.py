@@ -10,7 +10,7 @@ from kvorum.auth.passwords import hash_password, is_password
 from kvorum.errors import AuthFailedError
 from kvorum.proto import raft_auth_pb2 as auth
 from kvorum.server.api import credentials
-from tests.support.waiting import TIMEOUT_S, async_wait_until, in_time
+from tests.support.waiting import TIMEOUT_S, async_wait_until
 from tests.unit.server.api.test_credentials import member_with
 
 pytestmark = [pytest.mark.pure, pytest.mark.usefixtures("forked_workers")]
@@ -35,7 +35,7 @@ class Logins:
 
     async def log_in(self, name, password=None):
         request = auth.InternalAuthenticateRequest(name=name, password=password or name)
-        return await in_time(self.member.credentials.authenticate(request), TIMEOUT_S)
+        return await asyncio.wait_for(self.member.credentials.authenticate(request), TIMEOUT_S)
 
     async def start(self, name, password=None):
         """Return a login once it has a thread, or waits for one."""

@@ -54,7 +54,7 @@ from tests.support.server.members import (
     rows,
     running,
 )
-from tests.support.waiting import async_wait_until, in_time
+from tests.support.waiting import async_wait_until
 from tests.unit.server.apply.test_quota import ACTIVATE, DEACTIVATE, alarm
 
 UNKNOWN = InternalRaftRequest(downgrade_version_test={"ver": "3.7.0"}).SerializeToString()
@@ -154,7 +154,7 @@ async def test_unawaited_response_is_not_built(
         await put(server, b"after")
         assert len(server.state.store.index.live) == 20 + 1 - 4 + 1
         assert read == 0
-        await in_time(server.api.txn(request, raw), DEADLINE_S)
+        await asyncio.wait_for(server.api.txn(request, raw), DEADLINE_S)
         assert read == 2 * 6 * 16, "once to measure the work, once for the answer"
         before = rows(server)
         copy = crashed_copy(tmp_path / "d", tmp_path / "copy")
@@ -214,7 +214,7 @@ async def test_unknown_request_stops_member(tmp_path: Path) -> None:
         await put(server, b"before")
         forward(server, UNKNOWN)
         with pytest.raises(DecodeError, match="downgrade_version_test"):
-            await in_time(asyncio.shield(server.failed), DEADLINE_S)
+            await asyncio.wait_for(asyncio.shield(server.failed), DEADLINE_S)
         with pytest.raises(StoppedError):
             put_nowait(server, b"after")
     with pytest.raises(
@@ -245,7 +245,7 @@ async def test_pending_proposal_is_anonymous_once_auth_is_enabled(server: EtcdSe
 async def test_undecodable_entry_stops_member(server: EtcdServer) -> None:
     forward(server, b"\xff\xff\xff")
     with pytest.raises(DecodeError, match=r"is not a request: .*; run the etcd that wrote it"):
-        await in_time(asyncio.shield(server.failed), DEADLINE_S)
+        await asyncio.wait_for(asyncio.shield(server.failed), DEADLINE_S)
 
 
 async def test_failed_batch_is_not_partly_committed(tmp_path: Path) -> None:
@@ -257,7 +257,7 @@ async def test_failed_batch_is_not_partly_committed(tmp_path: Path) -> None:
         lost = [put_nowait(server, b"lost%d" % number) for number in range(3)]
         forward(server, UNKNOWN)
         with pytest.raises(DecodeError):
-            await in_time(asyncio.shield(server.failed), DEADLINE_S)
+            await asyncio.wait_for(asyncio.shield(server.failed), DEADLINE_S)
         assert len(rows(server)) == len(before) + 3
         with pytest.raises(CommitFailedError):
             server.state.backend.commit()

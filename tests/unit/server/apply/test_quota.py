@@ -30,7 +30,7 @@ from kvorum.server.apply.quota import log_quota, put_cost, txn_cost
 from kvorum.server.server import EtcdServer
 from tests.support.mvcc.stores import delete_op, put_op, txn_op
 from tests.support.server.members import DEADLINE_S, ask, put, put_nowait, rows, running
-from tests.support.waiting import async_wait_until, in_time
+from tests.support.waiting import async_wait_until
 
 NOSPACE, CORRUPT = 1, 2
 ACTIVATE, DEACTIVATE = AlarmRequest.ACTIVATE, AlarmRequest.DEACTIVATE
@@ -39,7 +39,7 @@ ACTIVATE, DEACTIVATE = AlarmRequest.ACTIVATE, AlarmRequest.DEACTIVATE
 async def done(response: Any) -> bytes:
     if isinstance(response, bytes):
         return response
-    return bytes(await in_time(response, DEADLINE_S))
+    return bytes(await asyncio.wait_for(response, DEADLINE_S))
 
 
 async def alarm(server: EtcdServer, action: int, kind: int = 0, member_id: int = 0) -> list[int]:

@@ -53,7 +53,7 @@ from kvorum.server.concurrency.session import Sessions
 from kvorum.server.concurrency.watch_reader import BUFFERED_MAX
 from kvorum.server.server import EtcdServer
 from tests.support.server.members import DEADLINE_S, ask, put, rows, running
-from tests.support.waiting import async_wait_until, in_time
+from tests.support.waiting import async_wait_until
 
 LEASE = 0x3E8
 
@@ -85,7 +85,7 @@ class Locking:
 
     async def grant(self, number: int) -> int:
         request = LeaseGrantRequest(TTL=600, ID=LEASE + number)
-        await in_time(self.api.lease_grant(request), DEADLINE_S)
+        await asyncio.wait_for(self.api.lease_grant(request), DEADLINE_S)
         return LEASE + number
 
     async def revoke(self, lease: int) -> None:
@@ -507,8 +507,8 @@ async def test_lock_and_campaign_behind_a_long_queue_wait_for_their_turn(
     await async_wait_until(lambda: locking.watchers == 1 or lock.done())
     assert not lock.done()
     await ask(server.api.delete_range, DeleteRangeRequest(key=b"job/-", range_end=b"job/."))
-    held = LockResponse.FromString(await in_time(lock, DEADLINE_S))
+    held = LockResponse.FromString(await asyncio.wait_for(lock, DEADLINE_S))
     assert not campaign.done()
     await locking.mutexes.unlock(UnlockRequest(key=held.key))
-    await in_time(campaign, DEADLINE_S)
+    await asyncio.wait_for(campaign, DEADLINE_S)
     await async_wait_until(lambda: (locking.queues, locking.watchers) == (0, 0))

@@ -12,7 +12,7 @@ from kvorum.proto.rpc_pb2 import CompactionRequest
 from kvorum.server.maintenance import key_hashes
 from kvorum.server.server import EtcdServer
 from tests.support.server.members import DEADLINE_S, ask, put, put_many
-from tests.support.waiting import async_wait_until, in_time
+from tests.support.waiting import async_wait_until
 
 
 async def compact(server: EtcdServer, revision: int) -> None:
@@ -38,7 +38,9 @@ async def test_hash_of_a_compaction_does_not_wait_for_a_pin(server: EtcdServer) 
     store.pins.add(store.revision)
     revision = await put(server, b"k000000")
     await compact(server, revision)
-    assert (await in_time(server.maintenance.key_hashes.at(revision), 30)).revision == revision
+    assert (
+        await asyncio.wait_for(server.maintenance.key_hashes.at(revision), 30)
+    ).revision == revision
     assert not store.counters.rows_compacted
 
 
@@ -55,7 +57,7 @@ async def test_hash_behind_a_blocked_compaction_sleeps(server, monkeypatch) -> N
         await asyncio.sleep(0)
     assert turns.call_count <= 1
     pin.release()
-    assert (await in_time(hashing, DEADLINE_S)).revision == revision
+    assert (await asyncio.wait_for(hashing, DEADLINE_S)).revision == revision
 
 
 async def test_hash_whose_pin_is_revoked_begins_again(server: EtcdServer) -> None:
@@ -68,7 +70,7 @@ async def test_hash_whose_pin_is_revoked_begins_again(server: EtcdServer) -> Non
     store.pins.revoke_before(store.revision - 1)
     while store.step_compaction():
         pass
-    assert (await in_time(hashing, DEADLINE_S))[:2] == store.hash_kv()[:2]
+    assert (await asyncio.wait_for(hashing, DEADLINE_S))[:2] == store.hash_kv()[:2]
 
 
 async def test_hash_after_compaction_at_0_uses_newest_revision(server: EtcdServer) -> None:

@@ -31,7 +31,7 @@ from kvorum.server.workers.pool import wait_committed
 from kvorum.storage.bbolt import BoltFile
 from kvorum.storage.buckets import KEY
 from tests.support.server.members import ask, put, rows
-from tests.support.waiting import TIMEOUT_S, async_wait_until, in_time
+from tests.support.waiting import TIMEOUT_S, async_wait_until
 from tests.unit.server.memory_cluster import memory_cluster
 
 pytestmark = [pytest.mark.usefixtures("forked_workers"), pytest.mark.pure]
@@ -287,7 +287,7 @@ async def scene_in(directory):
 
 async def in_sequence(scene, first, second, writes):
     for name in (first, second):
-        await in_time(getattr(scene, name)(Hold(is_released=True)), TIMEOUT_S)
+        await asyncio.wait_for(getattr(scene, name)(Hold(is_released=True)), TIMEOUT_S)
         await scene.cluster.wait_applied()
         if writes:
             await scene.write_some(name.encode())
@@ -296,21 +296,21 @@ async def in_sequence(scene, first, second, writes):
 async def overlapped(scene, first, second, writes):
     hold = Hold()
     held = asyncio.ensure_future(getattr(scene, first)(hold))
-    await in_time(hold.reached.wait(), TIMEOUT_S)
+    await asyncio.wait_for(hold.reached.wait(), TIMEOUT_S)
     if writes:
         await scene.write_some(first.encode())
     passing = Hold(is_released=True)
     beside = asyncio.ensure_future(getattr(scene, second)(passing))
     if second in WAITING[first]:
-        await in_time(passing.begun.wait(), TIMEOUT_S)
+        await asyncio.wait_for(passing.begun.wait(), TIMEOUT_S)
         await scene.give_compaction_time()
         assert not beside.done()
     else:
-        await in_time(asyncio.shield(beside), TIMEOUT_S)
+        await asyncio.wait_for(asyncio.shield(beside), TIMEOUT_S)
     if writes:
         await scene.write_some(second.encode())
     hold.released.set()
-    await in_time(asyncio.gather(held, beside), TIMEOUT_S)
+    await asyncio.wait_for(asyncio.gather(held, beside), TIMEOUT_S)
 
 
 @pytest.mark.slow

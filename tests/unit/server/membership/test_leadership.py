@@ -31,7 +31,7 @@ from kvorum.server.membership.leader_forwarding import LeaderForwarder
 from kvorum.server.membership.leadership import LEADERLESS_MAX, TRANSFER_TOOK_TOO_LONG, Leadership
 from tests.support.server.fakes import FakePeerApi, recording_log
 from tests.support.server.members import options_of
-from tests.support.waiting import TIMEOUT_S, in_time
+from tests.support.waiting import TIMEOUT_S
 from tests.unit.server.clusters import learner, open_cluster, url_of, voter
 
 
@@ -172,7 +172,7 @@ async def test_move_leader_times_out(member: LocalMember, tmp_path: Path) -> Non
         tmp_path, heartbeat_interval_ms=1, election_timeout_ms=-2490
     )
     with pytest.raises(StatusError, match=TRANSFER_TOOK_TOO_LONG):
-        await in_time(member.leadership.move(2), TIMEOUT_S)
+        await asyncio.wait_for(member.leadership.move(2), TIMEOUT_S)
 
 
 @pytest.mark.parametrize(("match", "transferee"), [(9, 3), (8, 2)])
@@ -248,7 +248,7 @@ async def test_forwarding_without_leader_times_out(member: LocalMember) -> None:
     member.leader = 0
     member.calls._timeout_s = 0.1
     with pytest.raises(NoLeaderError):
-        await in_time(member.calls.lease_renew(7), TIMEOUT_S)
+        await asyncio.wait_for(member.calls.lease_renew(7), TIMEOUT_S)
 
 
 async def test_forwarding_fails_while_stopping(member: LocalMember) -> None:

@@ -27,7 +27,7 @@ from kvorum.server.membership.publish import Publisher
 from kvorum.server.server import EtcdServer
 from tests.support.server.fakes import Events, FakePeerApi, recording_log
 from tests.support.server.members import running
-from tests.support.waiting import async_wait_until, in_time
+from tests.support.waiting import async_wait_until
 from tests.unit.server.clusters import open_cluster, url_of, voter
 
 V3_4, V3_5, V3_6 = Version(3, 4), Version(3, 5), Version(3, 6)
@@ -68,7 +68,7 @@ async def test_restarted_leader_is_ready_before_a_silent_peer_times_out(server: 
         announcer._member_id = server.member_id
         announcer.start_version_monitor()
         try:
-            await in_time(announcer.publish(server.stopping), 30)
+            await asyncio.wait_for(announcer.publish(server.stopping), 30)
         finally:
             announcer.stop()
 

@@ -30,7 +30,7 @@ from kvorum.proto.versions import Version
 from kvorum.raft import DropReason, ProposalDroppedError
 from kvorum.server.membership.connectivity import HEALTHY_S, Connectivity
 from kvorum.server.membership.reconfiguration import Reconfiguration
-from tests.support.waiting import TIMEOUT_S, async_wait_until, in_time
+from tests.support.waiting import TIMEOUT_S, async_wait_until
 from tests.unit.server.clusters import learner, open_cluster, url_of, voter
 
 NEW_URL = "http://new:2380"
@@ -250,7 +250,7 @@ async def test_promote_needs_enough_started_voters(make: Make) -> None:
 
 async def test_change_waits_for_leader(member: LocalMember) -> None:
     member.leaderless = 2
-    await in_time(member.reconfiguration.remove(3), TIMEOUT_S)
+    await asyncio.wait_for(member.reconfiguration.remove(3), TIMEOUT_S)
     assert len(member.proposed) == 1
 
 

@@ -13,7 +13,7 @@ from kvorum.server.metrics.families import MEMBER_FAMILIES
 from kvorum.server.metrics.family import Kind
 from kvorum.server.server import EtcdServer
 from tests.support.server.members import DEADLINE_S, ask, put, running
-from tests.support.waiting import async_wait_until, in_time
+from tests.support.waiting import async_wait_until
 
 FAMILIES = {family.name: family for family in MEMBER_FAMILIES}
 
@@ -70,7 +70,7 @@ async def test_metrics_reflect_requests(server: EtcdServer) -> None:
 
 async def test_rejected_request_is_not_counted_as_success(server: EtcdServer) -> None:
     api = server.api
-    await in_time(api.lease_grant(LeaseGrantRequest(ID=1, TTL=60)), DEADLINE_S)
+    await asyncio.wait_for(api.lease_grant(LeaseGrantRequest(ID=1, TTL=60)), DEADLINE_S)
     again = api.lease_grant(LeaseGrantRequest(ID=1, TTL=60))
     await asyncio.wait((again,))
     assert again.exception() is not None

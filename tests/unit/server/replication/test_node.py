@@ -37,7 +37,6 @@ from tests.support.server.members import (
     rows,
     running,
 )
-from tests.support.waiting import in_time
 
 
 class Waiter:
@@ -143,7 +142,7 @@ async def test_reads_of_one_iteration_share_read_index(server: EtcdServer) -> No
     before, waiters = server.node.read_rounds.count, [Waiter() for _ in range(50)]
     for waiter in waiters:
         server.node.read_index(waiter)
-    await in_time(waiters[-1].told, DEADLINE_S)
+    await asyncio.wait_for(waiters[-1].told, DEADLINE_S)
     assert {waiter.told.result() for waiter in waiters} == {server.state.applied.index}
     assert server.node.read_rounds.count == before + 1
 

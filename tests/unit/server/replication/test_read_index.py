@@ -13,7 +13,7 @@ import pytest
 from kvorum.errors import CompactedError, RequestTimeoutError, StoppedError
 from kvorum.server.server import EtcdServer
 from tests.support.server.members import Clock, put, running
-from tests.support.waiting import TIMEOUT_S, in_time
+from tests.support.waiting import TIMEOUT_S
 
 
 def ask(server: EtcdServer, answer: Callable[[Any], bytes]) -> asyncio.Future[bytes]:
@@ -32,7 +32,7 @@ def silence(server: EtcdServer) -> None:
 async def test_read_completes_after_read_index(server: EtcdServer) -> None:
     await put(server, b"a")
     asked = [ask(server, lambda _, n=n: b"%d" % n) for n in range(3)]  # type: ignore[misc]
-    assert await in_time(asyncio.gather(*asked), TIMEOUT_S) == [b"0", b"1", b"2"]
+    assert await asyncio.wait_for(asyncio.gather(*asked), TIMEOUT_S) == [b"0", b"1", b"2"]
     assert server.node.read_rounds.count == 1
 
 
@@ -50,7 +50,7 @@ async def test_read_waits_for_applied_index(server: EtcdServer) -> None:
 
 async def test_read_error_reaches_caller(server: EtcdServer) -> None:
     with pytest.raises(CompactedError):
-        await in_time(ask(server, Mock(side_effect=CompactedError)), TIMEOUT_S)
+        await asyncio.wait_for(ask(server, Mock(side_effect=CompactedError)), TIMEOUT_S)
     await put(server, b"a")  # the member goes on
 
 
@@ -59,7 +59,7 @@ async def test_cancelled_read_is_not_computed(server: EtcdServer) -> None:
 
     given_up, kept = ask(server, answer), ask(server, lambda _: b"kept")
     given_up.cancel()
-    assert await in_time(kept, TIMEOUT_S) == b"kept"
+    assert await asyncio.wait_for(kept, TIMEOUT_S) == b"kept"
     answer.assert_not_called()
 
 
@@ -80,7 +80,7 @@ async def test_unanswered_read_times_out_and_is_counted(
             server.node.raw.raft.lead = 0
         server.reads.expire(clock() + timeout_s + 0.001)
         with pytest.raises(RequestTimeoutError):
-            await in_time(future, TIMEOUT_S)
+            await asyncio.wait_for(future, TIMEOUT_S)
         counters = server.counters
         assert (counters.slow_reads, counters.reads_failed) == ((1, 0) if leader else (0, 1))
 

@@ -21,7 +21,7 @@ from kvorum.proto.rpc_pb2 import (
 )
 from kvorum.server.server import EtcdServer
 from tests.support.server.members import DEADLINE_S, Clock, put, put_nowait, rows, running
-from tests.support.waiting import async_wait_until, in_time
+from tests.support.waiting import async_wait_until
 from tests.unit.server.memory_cluster import MemoryCluster, memory_cluster
 
 pytestmark = pytest.mark.usefixtures("forked_workers")
@@ -46,7 +46,9 @@ async def test_read_index_retry_has_a_new_context_and_accepts_any_response(
         contexts = [message.entries[0].data for message in held_reads(cluster)]
         assert len(set(contexts)) == len(contexts)
         cluster.deliver(held_reads(cluster)[answered])
-        assert RangeResponse.FromString(await in_time(read, DEADLINE_S)).kvs[0].value == b"v"
+        assert (
+            RangeResponse.FromString(await asyncio.wait_for(read, DEADLINE_S)).kvs[0].value == b"v"
+        )
 
 
 async def test_read_index_response_of_an_earlier_round_serves_no_later_read(tmp_path: Path) -> None:
@@ -56,7 +58,7 @@ async def test_read_index_response_of_an_earlier_round_serves_no_later_read(tmp_
         await async_wait_until(lambda: len(cluster.held) >= 2)
         early, late, *_ = cluster.held
         cluster.deliver(early)
-        await in_time(first, DEADLINE_S)
+        await asyncio.wait_for(first, DEADLINE_S)
         count = len(cluster.held)
         second = follower.api.range(RangeRequest(key=b"k"))
         await async_wait_until(
@@ -113,7 +115,7 @@ def revoke(server: EtcdServer) -> Awaitable[bytes]:
 
 async def renew(leader: EtcdServer) -> int:
     ttl_s = leader.maintenance.leases.renew(LEASE_ID)
-    return ttl_s if isinstance(ttl_s, int) else await in_time(ttl_s, DEADLINE_S)
+    return ttl_s if isinstance(ttl_s, int) else await asyncio.wait_for(ttl_s, DEADLINE_S)
 
 
 @contextmanager
@@ -195,7 +197,7 @@ async def test_lease_renewal_on_an_unaware_deposed_leader_never_outlasts_the_lea
         assert not isinstance(renewal, int)
         cluster.heal()
         with pytest.raises(NotLeaderError):
-            await in_time(renewal, DEADLINE_S)
+            await asyncio.wait_for(renewal, DEADLINE_S)
 
 
 async def test_lease_renewal_on_a_lagging_leader_fails_after_an_acknowledged_revoke(
@@ -218,7 +220,9 @@ async def test_lease_renewal_does_not_wait_for_the_disk_of_the_leader(tmp_path: 
         with stalled_disk(leader), held_apply(leader):
             await put(follower, b"committed, and not applied on the leader")
             assert await renew(leader) > 0  # the first one needs a confirmation
-            assert await in_time(leader.peer_api.lease_renew_here(LEASE_ID), DEADLINE_S) > 0
+            assert (
+                await asyncio.wait_for(leader.peer_api.lease_renew_here(LEASE_ID), DEADLINE_S) > 0
+            )
             assert leader.state.applied.index < leader.node.raw.committed
 
 
@@ -264,7 +268,7 @@ async def test_proposals_queued_before_a_transfer_succeed(tmp_path: Path) -> Non
         proposal = put_nowait(leader, b"k")
         assert leader.node._queue.batch
         leader.node.transfer_leader(follower.member_id)
-        await in_time(proposal, DEADLINE_S)
+        await asyncio.wait_for(proposal, DEADLINE_S)
 
 
 @pytest.mark.parametrize("second_at", ["follower", "leader"])
@@ -280,7 +284,7 @@ async def test_membership_change_right_after_another_succeeds_on_a_lagging_leade
             await move(follower, 1)
             second = asyncio.ensure_future(move(follower if second_at == "follower" else leader, 2))
             await leader.reads.wait_read_index()  # a round trip, so the proposal has arrived
-        await in_time(second, DEADLINE_S)
+        await asyncio.wait_for(second, DEADLINE_S)
 
 
 async def test_snapshot_is_followed_by_an_entry_in_an_idle_cluster(tmp_path: Path) -> None:

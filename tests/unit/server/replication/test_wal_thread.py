@@ -15,7 +15,7 @@ from kvorum.server.replication.wal_thread import AppendJob, WalJob, WalWriter
 from kvorum.wal import Wal, WalContents, WalSnapshot
 from kvorum.wal.writer import WalFailedError
 from tests.support.server.members import DEADLINE_S
-from tests.support.waiting import async_wait_until, in_time
+from tests.support.waiting import async_wait_until
 
 
 class Bench:
@@ -154,4 +154,4 @@ async def test_failed_write_is_reported_and_completes_no_job(bench: Bench) -> No
         await asyncio.to_thread(wait)
     await async_wait_until(lambda: bench.failures)
     assert bench.done == ["held"]
-    await in_time(bench.writer.stop(None), DEADLINE_S)
+    await asyncio.wait_for(bench.writer.stop(None), DEADLINE_S)

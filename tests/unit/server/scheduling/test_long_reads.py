@@ -38,7 +38,7 @@ from kvorum.server.scheduling.long_response import LongResponse, abandon
 from kvorum.server.server import EtcdServer
 from tests.support.seeds import seeds
 from tests.support.server.members import DEADLINE_S, ask, running
-from tests.support.waiting import async_wait_until, in_time
+from tests.support.waiting import async_wait_until
 
 KEYS = 3000
 CLIENTS = 5
@@ -54,7 +54,7 @@ async def server(tmp_path: Path) -> AsyncIterator[EtcdServer]:
 
 
 async def done(response: Any) -> Any:
-    return await in_time(response, DEADLINE_S)
+    return await asyncio.wait_for(response, DEADLINE_S)
 
 
 def read(server: EtcdServer, **fields: Any) -> LongRead:

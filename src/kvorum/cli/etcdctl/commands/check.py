@@ -223,6 +223,6 @@ async def _memory_bytes(session: Session) -> int:
 def _memory_of(session: Session, endpoint: str) -> int:
     try:
         found = METRIC.search(http_get(session.settings, endpoint, "/metrics"))
-    except (OSError, http.client.HTTPException):
+    except OSError, http.client.HTTPException:
         return 0
     return int(float(found[1])) if found else 0

@@ -8,7 +8,6 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from io import BytesIO
-from typing import TypeVar
 
 from kvorum.cli.etcdctl.commands.delete import delete, delete_fields
 from kvorum.cli.etcdctl.commands.get import get, range_fields
@@ -24,8 +23,6 @@ from kvorum.cli.shared.pflag import BOOL, FlagError, FlagSet
 from kvorum.cli.shared.stdio import write_error, write_text
 from kvorum.golang.quote import to_text
 from kvorum.proto.rpc_pb2 import DeleteRangeRequest, PutRequest, RangeRequest, RequestOp, TxnRequest
-
-ItemT = TypeVar("ItemT")
 
 _OPERATIONS: dict[str, Command] = {"del": delete, "get": get, "put": put}
 _EAGER_LINES = 1000
@@ -71,7 +68,7 @@ def _read_transaction(source: RequestInput, *, interactive: bool) -> TxnRequest:
     return request
 
 
-def _read_section(source: RequestInput, parse: Callable[[bytes], ItemT]) -> list[ItemT]:
+def _read_section[ItemT](source: RequestInput, parse: Callable[[bytes], ItemT]) -> list[ItemT]:
     """Read lines up to an empty one."""
     items: list[ItemT] = []
     deferred = BytesIO()

@@ -131,7 +131,7 @@ async def _recover_resumably(operation: Operation) -> None:
     """Say what state Ctrl-C leaves."""
     try:
         await _recover(operation)
-    except (KeyboardInterrupt, CancelledError):
+    except KeyboardInterrupt, CancelledError:
         if not operation.dry_run:
             operation.report_progress(
                 "interrupted: the recovery is unfinished. Start no member until you have run the "

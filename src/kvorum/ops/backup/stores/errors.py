@@ -39,7 +39,7 @@ def translate_store_errors(url: StoreUrl, request: str) -> Iterator[None]:
     """Translate the errors of a store's library into StoreError. `request` is like `read NAME`."""
     try:
         yield
-    except (KvorumError, AssertionError, AttributeError, NameError):
+    except KvorumError, AssertionError, AttributeError, NameError:
         raise  # the last three are bugs, which retrying would hide forever
     except Exception as error:  # each library has errors of its own
         reason = url.mask(_one_line(error)) or type(error).__name__

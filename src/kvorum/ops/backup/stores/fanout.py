@@ -11,15 +11,13 @@ import asyncio
 from collections.abc import Callable, Sequence
 from concurrent.futures import Future, as_completed, wait
 from functools import partial
-from typing import Final, TypeVar
+from typing import Final
 from weakref import WeakKeyDictionary
 
 from kvorum.ops.backup.stores.errors import StoreError
 from kvorum.ops.backup.stores.store import Store
 from kvorum.ops.errors import ProgressCallback
 from kvorum.threads import start_call
-
-T = TypeVar("T")
 
 GRACE_S: Final = 10.0
 """How long to wait for the other stores after the first success."""
@@ -30,7 +28,7 @@ _behind: WeakKeyDictionary[Store, Future[object]] = WeakKeyDictionary()
 """The call of each store that fell behind."""
 
 
-async def to_daemon_thread(work: Callable[..., T], *arguments: object) -> T:
+async def to_daemon_thread[T](work: Callable[..., T], *arguments: object) -> T:
     """Run a blocking call in a daemon thread, so that a hung store cannot block process exit."""
     return await asyncio.wrap_future(start_call(partial(work, *arguments)))
 

@@ -186,7 +186,7 @@ class DirectoryStore:
                 return [f"{directory}/{file}" for file in os.listdir(self.directory / directory)]
             except PermissionError:
                 return [f"{directory}/{MANIFEST}"]
-            except (FileNotFoundError, NotADirectoryError):
+            except FileNotFoundError, NotADirectoryError:
                 self.check_present()  # otherwise it was just removed concurrently
                 return []
 

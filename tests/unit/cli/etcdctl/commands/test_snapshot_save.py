@@ -21,7 +21,7 @@ from kvorum.client.calls.methods import SNAPSHOT
 from kvorum.proto.rpc_pb2 import SnapshotResponse
 from tests.support.client.fakes import FakeMember, serving
 from tests.support.servers import server_environment
-from tests.support.waiting import async_wait_until, in_time
+from tests.support.waiting import async_wait_until
 from tests.unit.cli.shared.test_progress import read_to_end
 
 DATABASE = bytes(range(256)) * 64
@@ -151,7 +151,7 @@ async def start_save(endpoint: str, path: Path, stderr: int) -> asyncio.subproce
 
 async def save(endpoint: str, path: Path) -> tuple[int | None, str, str]:
     process = await start_save(endpoint, path, asyncio.subprocess.PIPE)
-    out, err = await in_time(process.communicate(), DEADLINE_S)
+    out, err = await asyncio.wait_for(process.communicate(), DEADLINE_S)
     return process.returncode, out.decode(), err.decode()
 
 
@@ -193,7 +193,7 @@ async def test_interrupt_removes_part_file(tmp_path: Path, number: signal.Signal
         process = await start_save(member.endpoint, tmp_path / "s.db", asyncio.subprocess.PIPE)
         await async_wait_until(lambda: part.exists() and part.stat().st_size)
         process.send_signal(number)
-        _, err = await in_time(process.communicate(), DEADLINE_S)
+        _, err = await asyncio.wait_for(process.communicate(), DEADLINE_S)
     assert process.returncode == -number
     assert os.listdir(tmp_path) == []
     assert b"Traceback" not in err
@@ -205,7 +205,7 @@ async def test_save_shows_progress_on_a_terminal(tmp_path: Path) -> None:
     async with serving(member_with(blobs, pause_s=0.2)) as member:
         process = await start_save(member.endpoint, tmp_path / "s.db", theirs)
         os.close(theirs)
-        await in_time(process.communicate(), DEADLINE_S)
+        await asyncio.wait_for(process.communicate(), DEADLINE_S)
     shown = read_to_end(ours)
     assert process.returncode == 0
     assert b"Saving" in shown

@@ -11,7 +11,7 @@ from pathlib import Path
 from typing import Any
 
 from kvorum.cli.kvorum.offline import offline
-from kvorum.cli.kvorum.runner import FORMS, Outcome, OwnerT, show_result
+from kvorum.cli.kvorum.runner import FORMS, Outcome, show_result
 from kvorum.cli.shared.cobra import Context, flag
 from kvorum.cli.shared.exits import CommandError
 from kvorum.cli.shared.pflag import BOOL, PATH, STRING
@@ -35,7 +35,9 @@ process list. Pass it in a variable instead: see "Passwords" in docs/deploying.m
 image_flag = flag("image", STRING, IMAGE, f"the Kvorum container image  [default: {IMAGE}]")
 
 
-def flag_group(*flags: Callable[[Any], Any]) -> Callable[[OwnerT], OwnerT]:
+def flag_group[OwnerT: Callable[..., None]](
+    *flags: Callable[[Any], Any],
+) -> Callable[[OwnerT], OwnerT]:
     """Return one decorator that adds all of `flags`."""
     return lambda owner: reduce(lambda flagged, add: add(flagged), flags, owner)
 

@@ -3,11 +3,11 @@
 from __future__ import annotations
 
 import json
-from collections.abc import Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from typing import Any, Final
 
 from kvorum.cli.kvorum.commands.keys.key_format import diff_lines
-from kvorum.cli.kvorum.runner import FORMS, OwnerT, client_flags, report_progress
+from kvorum.cli.kvorum.runner import FORMS, client_flags, report_progress
 from kvorum.cli.shared.cobra import Context, flag
 from kvorum.cli.shared.pflag import BOOL, STRING
 from kvorum.cli.shared.stdio import escape
@@ -37,7 +37,7 @@ show_secrets_flag = flag(
 )
 
 
-def connection_flags_with_yaml(owner: OwnerT) -> OwnerT:
+def connection_flags_with_yaml[OwnerT: Callable[..., None]](owner: OwnerT) -> OwnerT:
     """Add `connection_flags`, with yaml as a further --output format."""
     text = "output: text, json; with --kubernetes also yaml, for `kubectl apply`"
     return flag("output", STRING, FORMS[0], text, choices=(*FORMS, "yaml"))(client_flags(owner))
