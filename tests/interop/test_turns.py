@@ -69,6 +69,7 @@ def test_turns_after_a_downgrade_and_an_upgrade(older: str, newer: str, size: in
         take_turn(cluster, load, f"stock{newer}")
 
 
+@pytest.mark.parametrize("is_interrupted", [False, True])
 @pytest.mark.parametrize(
     ("newer", "older"),
     [
@@ -79,7 +80,7 @@ def test_turns_after_a_downgrade_and_an_upgrade(older: str, newer: str, size: in
     ],
 )
 def test_older_etcd_starts_after_a_kill_as_soon_as_the_downgrade_is_ready(
-    newer: str, older: str
+    newer: str, older: str, is_interrupted: bool
 ) -> None:
     async def enable_downgrade() -> None:
         async with load.client() as client:
@@ -93,6 +94,10 @@ def test_older_etcd_starts_after_a_kill_as_soon_as_the_downgrade_is_ready(
             load.wait_rounds()
         load.check()
         asyncio.run(enable_downgrade())
+        if is_interrupted:
+            cluster.wait_log(0, "preparing the data directory for the downgrade")
+            cluster.stop(0)
+            cluster.restart(0)
         cluster.wait_log(0, "The server is ready to downgrade")
         cluster.kill(0)
         member.command, member.extra_flags = command_of(older)

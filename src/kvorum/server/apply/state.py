@@ -19,7 +19,7 @@ from typing import Any, Final
 from kvorum.auth import ROOT, AuthInfo, Authorizer, AuthStore
 from kvorum.auth.simple_token import SimpleTokens
 from kvorum.clock import monotonic_s
-from kvorum.cluster.versions import DOWNGRADES_SINCE, check_not_downgraded
+from kvorum.cluster.versions import DOWNGRADES_SINCE, LOWERED_FIRST_SINCE, check_not_downgraded
 from kvorum.golang.text import duration_text, format_size
 from kvorum.lease import Lessor
 from kvorum.lease.clock import LeaseClock
@@ -133,6 +133,7 @@ class State:
         if self.backend.get(CLUSTER, DOWNGRADE) is not None:
             # A crash may have come between a downgrade and the snapshot that stock needs after it.
             snapshotter.want(leave_log=not self.cluster.is_at_least(DOWNGRADES_SINCE))
+            self._resume_downgrade()
         if self.auth.enabled:
             self.applier.authorize_anonymous_proposals()
 
@@ -391,9 +392,17 @@ class State:
         self._snapshotter.want()
         self._is_preparing_downgrade = True
 
+    def _resume_downgrade(self) -> None:
+        """Prepare again after a restart, which may have come before the report."""
+        target, version = self.cluster.downgrade_target, self.cluster.version
+        if target is None or version is None or self._options.version <= target:
+            return
+        if version < LOWERED_FIRST_SINCE or version <= target:
+            self.prepare_downgrade()
+
     def report_downgrade(self) -> None:
         """Log that a downgrade is prepared, once that would survive a crash."""
-        if not self._is_preparing_downgrade or self._snapshotter.is_owed:
+        if not self._is_preparing_downgrade or self._snapshotter.is_wanted:
             return
         self._is_preparing_downgrade = False
         target = self.cluster.downgrade_target

@@ -95,6 +95,11 @@ class SnapshotTrigger:
         self._leaves_log = self._leaves_log or leave_log
 
     @property
+    def is_wanted(self) -> bool:
+        """Whether a requested snapshot is not durable yet."""
+        return self._is_requested or self._is_taking_requested
+
+    @property
     def is_owed(self) -> bool:
         """Whether a requested snapshot can be taken, and is not durable yet."""
         return self._is_taking_requested or (
