@@ -1,7 +1,5 @@
 """`AsyncCache`: a local copy of a prefix, as a mapping that any thread may read."""
 
-from __future__ import annotations
-
 import asyncio
 from collections import deque
 from collections.abc import Callable, ItemsView, Iterator, Mapping, ValuesView

@@ -1,7 +1,5 @@
 """The sources of a watch's events: changes alone, a list and its changes, or an election."""
 
-from __future__ import annotations
-
 import asyncio
 from collections import deque
 from itertools import groupby

@@ -1,7 +1,5 @@
 """`AsyncLease`: a lease that is renewed in the background."""
 
-from __future__ import annotations
-
 import asyncio
 from typing import Any
 

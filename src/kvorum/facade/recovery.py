@@ -1,7 +1,5 @@
 """`Recovery`: the pauses and warnings between the attempts of a registration or a candidate."""
 
-from __future__ import annotations
-
 import asyncio
 import random
 from collections.abc import Iterator

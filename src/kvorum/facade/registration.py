@@ -4,8 +4,6 @@ The key is ours if it is on one of our leases. So revoking them deletes it only 
 also if its put is in flight, and without a cluster it expires.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections import deque
 from typing import Any, Final

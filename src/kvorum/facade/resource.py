@@ -1,7 +1,5 @@
 """What leases, locks, watches and caches share: their client, and how they start and end."""
 
-from __future__ import annotations
-
 import asyncio
 import inspect
 import logging

@@ -1,7 +1,5 @@
 """The arguments of `Etcd` and `AsyncEtcd`, and the `ETCDCTL_*` variables."""
 
-from __future__ import annotations
-
 import os
 import re
 from collections.abc import Iterable, Sequence

@@ -1,7 +1,5 @@
 """The comparisons, operations and result of `Etcd.transaction`."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any, Protocol
 

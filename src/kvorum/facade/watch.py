@@ -1,7 +1,5 @@
 """`AsyncWatch`: the events of a key or a prefix, by iteration or callback."""
 
-from __future__ import annotations
-
 import asyncio
 import weakref
 from collections.abc import Callable
