@@ -13,8 +13,8 @@ DATA := .kvorum
 # cluster in $(DATA).
 PORTS ?=
 STOCK := .stock/3.5.1
-PYTHON ?= $(shell for p in python3 python$(PY); do \
-	$$p -c 'import sys; sys.exit(sys.version_info < (3, 15))' 2>/dev/null && echo $$p && break; done)
+IS_RECENT := -c 'import sys; sys.exit(sys.version_info < (3, 15))' 2>/dev/null
+PYTHON ?= $(shell python3 $(IS_RECENT) && echo python3 || echo python$(PY))
 
 # Paths for `make test`; soak tests also need --tier=soak. Empty: the fast tier (tests/support/tiers.py).
 TESTS ?=
@@ -235,12 +235,17 @@ kubernetes: .stock/kubernetes/.done .stock/helm/.done  ## fetch a Kubernetes con
 
 emulators: $(VENV)/.emulators .stock/azurite/.done  ## install emulators of Azure's and Google's object storage, and their clients (needs Node.js)
 
+# The environment may be one of an older Python.
+ifneq ($(shell $(BIN)/python $(IS_RECENT) && echo yes),yes)
+.PHONY: $(VENV)/bin/python
+endif
 $(VENV)/bin/python:
-	@test -n "$(PYTHON)" || { echo "Kvorum needs Python $(PY) or newer; none was found." >&2; exit 1; }
+	@test ! -e $@ || { echo "$(VENV) has a Python before $(PY). Remove it, then run make again." >&2; exit 1; }
+	@$(PYTHON) $(IS_RECENT) || { echo "Kvorum needs Python $(PY) or newer; name it with PYTHON=PATH." >&2; exit 1; }
 	@echo "Making $(VENV) and installing Kvorum there. The first time this can take minutes." >&2
 	@$(PYTHON) -m venv $(VENV) || { rm -rf $(VENV); echo >&2; \
 		echo "Making the virtual environment failed. Debian and Ubuntu keep venv in a package of" >&2; \
-		echo "its own: apt-get install python3-venv, then run make again." >&2; exit 1; }
+		echo "its own: apt-get install python$(PY)-venv, then run make again." >&2; exit 1; }
 
 # Stamp files: only a change of the dependencies reinstalls.
 INSTALL = $(BIN)/python tools/lock.py install runtime build $(1) && \

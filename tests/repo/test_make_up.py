@@ -83,9 +83,9 @@ def test_make_up_runs_local_cluster() -> None:
     assert 'kvorum = "kvorum.cli.kvorum:main"' in (ROOT / "pyproject.toml").read_text()
 
 
-def test_make_up_explains_first_install_and_its_failure(tmp_path: Path) -> None:
+def errors_of_make_up(venv: Path, python: str) -> list[str]:
     done = subprocess.run(
-        ["make", f"VENV={tmp_path}/venv", "PYTHON=false", "up"],
+        ["make", f"VENV={venv}", f"PYTHON={python}", "up"],
         cwd=ROOT,
         env={"PATH": os.environ["PATH"]},  # without the variables of an outer make
         capture_output=True,
@@ -93,9 +93,25 @@ def test_make_up_explains_first_install_and_its_failure(tmp_path: Path) -> None:
         timeout=END_S_MAX,
         check=False,
     )
-    first, *rest = done.stderr.splitlines()
+    assert done.returncode != 0
+    return done.stderr.splitlines()
+
+
+def test_make_up_explains_first_install_and_its_failure(tmp_path: Path) -> None:
+    (tmp_path / "venv").touch()  # no directory can be made there
+    first, *rest = errors_of_make_up(tmp_path / "venv", sys.executable)
     assert first.startswith(f"Making {tmp_path}/venv and installing Kvorum there.")
     assert any("Making the virtual environment failed." in line for line in rest)
+
+
+def test_make_up_refuses_an_old_python_and_its_environment(tmp_path: Path) -> None:
+    venv = tmp_path / "venv"
+    assert errors_of_make_up(venv, "false")[0].startswith("Kvorum needs Python 3.15 or newer")
+    assert not venv.exists()
+    (venv / "bin").mkdir(parents=True)
+    (venv / "bin/python").symlink_to("/bin/false")
+    assert "Remove it, then run make again." in errors_of_make_up(venv, sys.executable)[0]
+    assert (venv / "bin/python").exists()
 
 
 def test_local_cluster_prints_usage_and_stops_on_sigint(tmp_path: Path) -> None:
