@@ -345,6 +345,8 @@ $(STOCK)/.done: | $(VENV)/bin/python
 	$(STOCK)/bin/etcd --version
 	@touch $@
 
+# Go 1.27's new JSON decoder has other error texts than the one in etcd's releases.
+.stock/3.%/.done: export GOEXPERIMENT := nojsonv2
 .stock/3.%/.done: tools/stock3%/go.mod tools/stock3%/go.sum
 	rm -rf $(@D)
 	mkdir -p $(@D)/bin

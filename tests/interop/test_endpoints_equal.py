@@ -70,7 +70,7 @@ def ask(port: int, method: str, target: str, *, is_stock: bool = False) -> Answe
     if target in OWN_BODY and status == 200:
         body = b"(its own)"
     if is_stock:
-        # Stock is built with Go 1.26 here, which redirects with 307. The releases have 301.
+        # Since Go 1.26, a build of stock redirects with 307. The releases have 301.
         status = 301 if status == 307 else status
         body = body.replace(b"Temporary Redirect", b"Moved Permanently")
         body = body.replace(b"3.5.36", b"3.5.26")
