@@ -42,12 +42,12 @@ _BOOT = r"""
 set -e
 mount --make-rprivate /
 mount -t tmpfs none /run
-for folder in etc var; do
+for folder in etc opt var; do
     own=/run/$folder
     mkdir -p $own/upper $own/work
     mount -t overlay none -o lowerdir=/$folder,upperdir=$own/upper,workdir=$own/work /$folder
 done
-rm -rf /etc/systemd/system /var/lib/etcd
+rm -rf /etc/systemd/system /opt/kvorum /var/lib/etcd
 mkdir -p /etc/systemd/system/service.d /run/nothing
 printf "[Service]\nStandardOutput=append:{output}\nStandardError=append:{output}\n" \
     > /etc/systemd/system/service.d/output.conf
@@ -58,7 +58,6 @@ mount -o remount,bind,ro /proc/sys
 mount -t cgroup2 none /sys/fs/cgroup
 ip link set lo up
 ip address add {address}/24 dev lo
-mount -t tmpfs none /opt
 mkdir -p /opt/kvorum/bin
 {libraries}
 export container=kvorum

@@ -29,7 +29,10 @@ LOCALES = [
         pytest.param(variables, marks=pytest.mark.slow)
         for variables in ({"LC_CTYPE": "C"}, {"LC_CTYPE": "C.UTF-8"}, {"LANG": "missing"})
     ),
-    pytest.param({"LANG": LATIN_1}, marks=pytest.mark.integration),
+    *(
+        pytest.param(variables, marks=pytest.mark.integration)
+        for variables in ({"LANG": LATIN_1}, {"LANG": LATIN_1, "PYTHONUTF8": "0"}, {"LANG": GBK})
+    ),
 ]
 
 
@@ -71,7 +74,7 @@ def test_put_stores_the_bytes_of_its_arguments(etcdctl, env, server):
 
 
 @pytest.mark.integration
-@pytest.mark.parametrize("env", [{"LANG": GBK}], indirect=True, ids=str)
+@pytest.mark.parametrize("env", [{"LANG": GBK, "PYTHONUTF8": "0"}], indirect=True, ids=str)
 def test_argument_that_the_locale_cannot_encode_is_rejected(env):
     done = run(script("etcdctl"), "get", b"\x80", env=env)  # only glibc's GBK has this character
     assert (done.returncode, b"set LC_ALL=C.UTF-8" in done.stderr) == (1, True)
