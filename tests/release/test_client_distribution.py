@@ -22,7 +22,7 @@ SOURCE = ROOT / "src"
 CLIENT = tomllib.loads((ROOT / "client/pyproject.toml").read_text())
 TESTING = tomllib.loads((ROOT / "testing/pyproject.toml").read_text())
 FULL = tomllib.loads((ROOT / "pyproject.toml").read_text())
-OLDEST_PROTOBUF = "5.26"
+OLDEST_PROTOBUF = "5.27"
 """The first release of 5. The server needs a later one."""
 
 
