@@ -9,6 +9,7 @@ from tests.support.waiting import wait_until
 
 from bench.survey.cell import cell, growth
 from bench.survey.data import APP, KEYS, filled, holding, names, snapshot_status, texts
+from kvorum.ops.backup.stores.errors import PART
 
 
 def back_up(side):
@@ -28,7 +29,8 @@ def service(side, member, store):
     """Yield a function that waits until the service has stored a revision."""
 
     def wait_stored(revision):
-        name = re.compile(rf"-0*{revision}\b")
+        # Not the temporary file: the service is killed next, perhaps before it renames that.
+        name = re.compile(rf"-0*{revision}\b(?!.*{re.escape(PART)}$)")
         wait_until(lambda: any(name.search(path.name) for path in store.glob("*/*")), "no segment")
 
     flags = member.flag, f"--store={store}", "--incremental-interval=500ms"
