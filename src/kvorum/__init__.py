@@ -5,7 +5,7 @@ from kvorum import Etcd
 Etcd("127.0.0.1").put("greeting", "hello")
 """
 
-__version__ = "0.9.0"
+__version__ = "0.10.0"
 
 ETCD_VERSION = "3.6.16"
 """The etcd version that Kvorum emulates by default."""
