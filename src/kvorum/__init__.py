@@ -7,7 +7,7 @@ Etcd("127.0.0.1").put("greeting", "hello")
 
 __version__ = "0.10.0"
 
-ETCD_VERSION = "3.6.16"
+ETCD_VERSION = "3.6.18"
 """The etcd version that Kvorum emulates by default."""
 
 # Every command imports this module, so the clients are loaded on first use, and `typing` never.

@@ -73,7 +73,6 @@ def ask(port: int, method: str, target: str, *, is_stock: bool = False) -> Answe
         # Since Go 1.26, a build of stock redirects with 307. The releases have 301.
         status = 301 if status == 307 else status
         body = body.replace(b"Temporary Redirect", b"Moved Permanently")
-        body = body.replace(b"3.5.36", b"3.5.26")
     return status, {name: headers[name] for name in HEADERS}, body
 
 

@@ -1,6 +1,6 @@
 """Our member and our etcdctl behave as stock's do: the same scripts, compared.
 
-The clients are stock etcdctl 3.5 and 3.4, the servers stock 3.5.36 and 3.4.23. The member emulates
+The clients are stock etcdctl 3.5 and 3.4, the servers stock 3.5.37 and 3.4.23. The member emulates
 3.5 or 3.4, so that versions agree but for the patch number, which is given a name here.
 """
 
@@ -20,7 +20,7 @@ from tests.support.stock import require_stock_34, require_stock_35
 
 COSTLY = {"dead-endpoints", "globals", "roles", "users", "watch-interactive"}
 """Scripts that only the extended tier runs: most of their steps vary the syntax of others."""
-PATCHES = (b"3.5.36", b"3.5.26", b"3.5.0", b"3.4.23", b"3.4.33", b"3.4.0")
+PATCHES = (b"3.5.37", b"3.5.0", b"3.4.23", b"3.4.33", b"3.4.0")
 """Versions of servers, which are shown with their minor alone."""
 
 _stock_outcomes: dict[object, list[Outcome]] = {}

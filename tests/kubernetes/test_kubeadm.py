@@ -60,10 +60,10 @@ def migrate_to_stock_and_back(node: Node, image: str) -> None:
     assert "comes with etcd 3.6, but imageTag" in " ".join(node.kvorum("doctor").split())
     back = f"migrate --local --yes --to=etcd --image={STOCK_IMAGE}"
     plan = node.kvorum(f"{back} --dry-run", NOT_CHECKED)  # there is no crictl
-    assert "imageRepository: unset, etcd.local.imageTag: 3.5.36-0" in plan
+    assert "imageRepository: unset, etcd.local.imageTag: 3.5.37-0" in plan
     assert node.cluster_configuration() == before
     node.kvorum(back)
-    local = {"dataDir": "/var/lib/etcd", "imageTag": "3.5.36-0"}  # not kubeadm's own version
+    local = {"dataDir": "/var/lib/etcd", "imageTag": "3.5.37-0"}  # not kubeadm's own version
     assert node.cluster_configuration() == before | {"etcd": {"local": local}}
 
     # The same state as after a kill between the last member and the ConfigMap.

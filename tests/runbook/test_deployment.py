@@ -134,8 +134,8 @@ def told(machine: Machine) -> str:
 @pytest.mark.parametrize(
     ("kind", "image"),
     [
-        ("kvorum3.5", f"localhost/kvorum/etcd:3.5.26-{__version__}"),
-        ("stock3.5", "registry.k8s.io/etcd:3.5.36-0"),
+        ("kvorum3.5", f"localhost/kvorum/etcd:3.5.37-{__version__}"),
+        ("stock3.5", "registry.k8s.io/etcd:3.5.37-0"),
     ],
 )
 def test_new_members_pod_has_the_clusters_implementation(kind: str, image: str) -> None:

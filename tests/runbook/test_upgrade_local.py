@@ -48,9 +48,9 @@ def test_local_upgrade_checks_all_processes_before_replacing_them() -> None:
         assert cluster.running() == [0, 1, 2]
         assert answer_of(*words, "--local", program)["problems"] == []
         assert [cluster.status(index).version for index in range(3)] == [
-            "3.5.26",
-            "3.5.36",
-            "3.5.36",
+            "3.5.37",
+            "3.5.37",
+            "3.5.37",
         ]
 
 
@@ -136,7 +136,7 @@ def test_local_upgrade_rewrites_static_pod_manifest(
 ) -> None:
     with local_cluster([kind]) as cluster, background_runs(tmp_path) as begin:
         kubelet = Kubelet(cluster, kind, tmp_path)
-        crictl = Crictl(tmp_path / "bin", registry={"stock3.5": image(tags=("etcd:3.5.36",))})
+        crictl = Crictl(tmp_path / "bin", registry={"stock3.5": image(tags=("etcd:3.5.37",))})
         flags = [*kubelet.flags, "--image=stock3.5", "--wait=100s" if starts else "--wait=10s"]
         kubelet.stop_pod(run := begin(*upgrade(cluster), *flags, env=kubelet.env | crictl.env))
         kubelet.delete_mirror_pod(run)

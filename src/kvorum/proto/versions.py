@@ -66,7 +66,7 @@ SERVER_VERSIONS = {
         Version(3, 2, 31),  # signs the revoke of an expired lease, so that 3.3 applies it
         Version(3, 3, 15),
         Version(3, 4, 33),  # progress notifications in order (.31), the old compaction (until .33)
-        Version(3, 5, 26),  # the same (.13), keeps a tombstone at the compaction revision (.16)
+        Version(3, 5, 37),  # the same (.13), keeps a tombstone at the compaction revision (.16)
         DEFAULT_SERVER_VERSION,
         Version(3, 7, 5),
     )

@@ -27,7 +27,7 @@ from tests.support.servers import server_command, server_environment
 from tests.support.stock import require_kubernetes
 
 API_VERSION = "kubeadm.k8s.io/v1beta4"
-STOCK_IMAGE = "registry.k8s.io/etcd:3.5.36-0"
+STOCK_IMAGE = "registry.k8s.io/etcd:3.5.37-0"
 # The nodes share their processes, so hide those of the other network namespaces from --local.
 OWN_PROCESSES = """
 import contextlib

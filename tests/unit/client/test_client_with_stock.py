@@ -112,7 +112,7 @@ async def test_member_list_and_status_are_returned(member: Server) -> None:
         members = (await client.cluster.member_list()).members
         assert [one.name for one in members] == ["m1"]
         status = await client.maintenance.status(member.target)
-        assert (status.leader, status.version) == (members[0].ID, "3.5.36")
+        assert (status.leader, status.version) == (members[0].ID, "3.5.37")
         one = await client.maintenance.hash_kv()
         other = await client.maintenance.hash_kv(member.target)
         assert one.hash == other.hash

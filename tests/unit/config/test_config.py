@@ -19,7 +19,7 @@ def test_default_config_uses_standard_ports() -> None:
     assert config.wal_path == Path("default.etcd/member/wal")
     assert config.snap_path == Path("default.etcd/member/snap")
     assert (config.election_ticks, config.request_timeout_s) == (10, 7.0)
-    assert config.version == Version(3, 6, 16)
+    assert config.version == Version(3, 6, 18)
 
 
 def test_advertise_urls_default_to_listen_urls() -> None:

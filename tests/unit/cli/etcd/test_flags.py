@@ -288,7 +288,7 @@ def test_version_has_stocks_four_labels() -> None:
     labels = [line.split(": ")[0] for line in caught.value.stdout.splitlines()]
     assert labels == ["etcd Version", "Git SHA", "Go Version", "Go OS/Arch"]
     assert caught.value.stdout == version_text()
-    assert caught.value.stdout.startswith("etcd Version: 3.6.16\nGit SHA: kvorum-")
+    assert caught.value.stdout.startswith("etcd Version: 3.6.18\nGit SHA: kvorum-")
 
 
 def test_version_matches_the_members_version() -> None:
@@ -299,7 +299,7 @@ def test_version_matches_the_members_version() -> None:
     ):
         with pytest.raises(Exit) as caught:
             config("--version", *argv, **environ)
-        assert caught.value.stdout.startswith("etcd Version: 3.5.26\n")
+        assert caught.value.stdout.startswith("etcd Version: 3.5.37\n")
 
 
 def test_secrets_are_blanked_in_the_arguments_that_are_logged() -> None:

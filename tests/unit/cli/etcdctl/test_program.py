@@ -19,7 +19,7 @@ def etcdctl(*words: str, **env: str) -> subprocess.CompletedProcess[str]:
 
 def test_version_prints_emulated_version() -> None:
     result = etcdctl("version")
-    assert result.stdout == "etcdctl version: 3.6.16\nAPI version: 3.6\n"
+    assert result.stdout == "etcdctl version: 3.6.18\nAPI version: 3.6\n"
 
 
 @for_each(

@@ -55,7 +55,7 @@ async def test_version_of_unreachable_peer_is_unknown(server: EtcdServer) -> Non
     others.versions_by_url = {url_of(2): "3.5.1"}
     with open_cluster(voter(1), voter(2), voter(3)) as cluster:
         announcer, events = told(server, others, cluster)
-        assert await announcer.member_versions() == [Version(3, 6, 16), Version(3, 5, 1), None]
+        assert await announcer.member_versions() == [Version(3, 6, 18), Version(3, 5, 1), None]
         assert "failed to get version" in events.messages
 
 
@@ -82,10 +82,10 @@ async def test_higher_peer_version_is_logged(tmp_path: Path) -> None:
             announcer, events = told(server, others, cluster)
             await announcer.member_versions()
     assert events.fields_of("the local etcd version is not up-to-date") == {
-        "local-member-version": "3.5.26"
+        "local-member-version": "3.5.37"
     }
     assert events.fields_of("leader found higher-versioned member") == {
-        "local-member-version": "3.5.26",
+        "local-member-version": "3.5.37",
         "remote-member-id": "2",
         "remote-member-version": "3.6.0",
     }
