@@ -5,10 +5,14 @@ from __future__ import annotations
 import pytest
 from pyrage import x25519
 
-from tests.support.backups import DEADLINE_S, backup_service, backups_of
+from tests.support.backups import DEADLINE_S, backup_service, backups_of, newest_of
 from tests.support.calls import Calls
+from tests.support.cluster import start_cluster
+from tests.support.commands import etcdctl, output_of
 from tests.support.ops_cli import DONE, FAILED, REFUSED, WRONG_USE, answer_of, kvorum
+from tests.support.params import extended
 from tests.support.servers import start_server
+from tests.support.waiting import wait_until
 
 
 @pytest.fixture(scope="module")
@@ -99,3 +103,36 @@ def test_read_error_stores_the_backup_but_fails_and_deletes_nothing(member, stor
     repair()
     assert back_up(member, store, "--keep=1").returncode == DONE
     assert len(backups_of(str(store))) == 1
+
+
+@pytest.mark.parametrize("is_full_due", [True, extended(False)])
+def test_running_service_stops_once_another_run_encrypts(member, store, tmp_path, is_full_due):
+    at, log = f"--endpoints={member.client_url}", tmp_path / "log"
+    with backup_service(str(store), at, log=log) as service:
+        wait_until(lambda: backups_of(str(store)))
+        recipient = f"--age-recipient={x25519.Identity.generate().to_public()}"
+        assert back_up(member, store, recipient).returncode == DONE
+        if is_full_due:
+            output_of(at, "role", "add", "new")
+        assert service.wait(60) == REFUSED
+    assert "is encrypted" in log.read_text()
+    assert [one.file for one in backups_of(str(store))] == ["full.db.zst", "full.db.zst.age"]
+
+
+@pytest.mark.parametrize("kind", ["kvorum", extended("stock3.6")])
+def test_service_with_only_its_machines_member_outlasts_that_member(kind, store, tmp_path):
+    with (
+        start_cluster([kind] * 3) as cluster,
+        backup_service(str(store), f"--endpoints={cluster.endpoints[0]}", log=tmp_path / "log"),
+    ):
+        wait_until(lambda: "stored" in (tmp_path / "log").read_text())
+        lost = cluster.status(0).header.member_id
+        cluster.move_leader(1)
+        cluster.kill(0)
+        at = f"--endpoints={cluster.targets[1]}"
+        output_of(at, "put", "after", "the loss")
+        wait_until(lambda: newest_of(str(store)) == 2)
+        cluster.wait_healthy(1, 2)
+        wait_until(lambda: not etcdctl(at, "member", "remove", f"{lost:x}").returncode)
+        wait_until(lambda: backups_of(str(store))[-1].member_count == 2)
+    assert len({one.lineage for one in backups_of(str(store))}) == 1

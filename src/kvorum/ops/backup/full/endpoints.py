@@ -13,7 +13,8 @@ from dataclasses import dataclass, replace
 
 from kvorum.client import Client
 from kvorum.errors import WireError
-from kvorum.ops.cluster_status import ClusterView, fetch_cluster_status, fetch_status
+from kvorum.ops.cluster_status import ClusterView, MemberView, fetch_cluster_status, fetch_status
+from kvorum.ops.defrag import is_local
 from kvorum.ops.errors import RefusedError
 from kvorum.ops.foreign_endpoints import find_foreign_endpoints
 from kvorum.ops.member_reads import list_members
@@ -30,6 +31,24 @@ class _Endpoint:
     status: StatusResponse
     listed: MemberListResponse | None
     """None for a learner, which may not serve the member list."""
+
+
+class MemberEndpoints:
+    """Lets a client that was given only this machine's member outlast that member.
+
+    Any other endpoint stays as it is: the operator may point a name or a balancer at a new cluster.
+    """
+
+    def __init__(self, client: Client) -> None:
+        self._client, self._given = client, client.endpoints
+
+    def learn(self, members: Sequence[MemberView]) -> None:
+        """Add the URL at which each voter has responded, and drop those of former members."""
+        if len(self._given) == 1 and is_local(self._given[0]):
+            known, voters = self._client.endpoints, [one for one in members if not one.is_learner]
+            urls = [one.endpoint for one in voters if one.endpoint]
+            urls += [url for one in voters for url in one.client_urls if url in known]
+            self._client.use_endpoints([*dict.fromkeys([*self._given, *urls])])
 
 
 async def fetch_own_cluster(client: Client) -> ClusterView:

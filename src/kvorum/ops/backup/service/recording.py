@@ -17,9 +17,13 @@ from typing import Final
 from kvorum.clock import monotonic_s
 from kvorum.errors import KvorumError, WireError
 from kvorum.ops.backup.full.backup import BackupJob, StoredBackup
-from kvorum.ops.backup.service.auth_state import AuthFingerprint, read_auth_state, read_fingerprint
 from kvorum.ops.backup.service.capture import BrokenChainError, Capture, DivergedError
 from kvorum.ops.backup.service.chain import Chain
+from kvorum.ops.backup.service.fingerprint import (
+    Fingerprint,
+    read_fingerprint,
+    read_first_fingerprint,
+)
 from kvorum.ops.backup.service.incremental import IncrementalOptions, Spool
 from kvorum.ops.backup.service.lease_ttls import LeaseTtls
 from kvorum.ops.backup.service.metrics import ServiceMetrics
@@ -33,8 +37,8 @@ CHANGES_BYTES_MAX: Final = 1 << 30
 """A larger chain would make a restore slow, so it triggers a new full backup."""
 AUDIT_S: Final = 10.0
 """How often the latest chain is checked against the stores' listings."""
-AUTH_POLL_S_MIN, AUTH_POLL_S_MAX = 1.0, 5.0
-"""On stock etcd each poll of the users and roles is a Raft proposal."""
+FINGERPRINT_S_MIN, FINGERPRINT_S_MAX = 1.0, 5.0
+"""On stock etcd each poll of the fingerprint is a Raft proposal."""
 POLL_S: Final = 0.05
 _NOT_VERIFIED: Final = "the stored backup was not verified: "
 
@@ -45,7 +49,7 @@ class Recording:
     Attributes:
         chains: the active chains, the latest last.
         broken: the error that ended the capture; None while it runs.
-        has_auth_changed: the latest chain lacks a change of users or roles.
+        is_outdated: the latest chain lacks a change of members, users or roles.
     """
 
     def __init__(
@@ -63,9 +67,9 @@ class Recording:
         )
         self.chains: list[Chain] = []
         self.broken: BrokenChainError | None = None
-        self.has_auth_changed = False
-        self._auth: AuthFingerprint | None = None
-        """The users and roles before the latest chain's snapshot; None if they are unknown."""
+        self.is_outdated = False
+        self._fingerprint: Fingerprint | None = None
+        """From before the latest chain's snapshot; None if it is unknown."""
         self._pinned: int | None = None
         """Segments after this revision stay in the spool for a full backup that is being taken."""
         self._without_quorum_s: float | None = None
@@ -77,7 +81,7 @@ class Recording:
         """Run until cancelled. If the capture breaks, what was captured is still stored."""
         try:
             work = self._leases.run(), self._spool.run(), self._run_upload()
-            checks = self._run_audits(), self._run_verifications(), self._run_auth_checks()
+            checks = self._run_audits(), self._run_verifications(), self._run_fingerprint_checks()
             async with self._watched:
                 await race(self._run_capture(), *work, *checks)
         finally:
@@ -114,32 +118,35 @@ class Recording:
         finally:
             self._pinned = None
 
-    async def read_auth(self) -> AuthFingerprint | None:
-        """Return the users and roles for `attach`. Call it before the snapshot is taken."""
+    async def read_fingerprint(self) -> Fingerprint | None:
+        """Return the fingerprint for `attach`. Call it before the snapshot is taken."""
         if self._capture.position is not None:
             with suppress(WireError):
                 version = self._capture.position.status.version
-                return await read_auth_state(self._job.client, self._watched, version)
+                return await read_first_fingerprint(self._job.client, self._watched, version)
         return None
 
-    async def check_auth(self) -> None:
-        """Update `has_auth_changed`. Raises WireError."""
-        chain, known, requested_s = self.chains[-1], self._auth, monotonic_s()
+    async def check_fingerprint(self) -> None:
+        """Update `is_outdated`. Raises WireError."""
+        chain, known, requested_s = self.chains[-1], self._fingerprint, monotonic_s()
         if known is None:  # a full backup helps only once they can be read
             await self._watched.auth.user_list()
         if known is not None and known == await read_fingerprint(self._watched, known.has_status):
-            self._metrics.auth_complete_s = max(self._metrics.auth_complete_s, requested_s)
+            self._metrics.fingerprint_complete_s = max(
+                self._metrics.fingerprint_complete_s, requested_s
+            )
             return
         await self.catch_up()  # they also change with a restore, which must end the lineage first
-        self.has_auth_changed = self.chains[-1:] == [chain]
+        self.is_outdated = self.chains[-1:] == [chain]
 
-    def attach(self, taken: StoredBackup, auth: AuthFingerprint | None) -> None:
+    def attach(self, taken: StoredBackup, fingerprint: Fingerprint | None) -> None:
         """Start a chain on a new full backup, unless that may be behind the cluster."""
-        self.has_auth_changed = False
+        self.is_outdated = False
         self._without_quorum_s = monotonic_s() if taken.backup.without_quorum else None
         if taken.backup.without_quorum:
             return
-        self._auth, self._metrics.auth_complete_s = auth, taken.position.requested_s
+        self._fingerprint = fingerprint
+        self._metrics.fingerprint_complete_s = taken.position.requested_s
         chain = Chain(taken, self._job, self._mirror)
         if self.chains:
             self.chains[-1].until = taken.backup.revision
@@ -272,13 +279,13 @@ class Recording:
             await self._metrics.attempt("audit", self.audit(), _NOT_VERIFIED)
             self._spool.notify()
 
-    async def _run_auth_checks(self) -> None:
-        period_s = min(max(self._incremental.interval_s, AUTH_POLL_S_MIN), AUTH_POLL_S_MAX)
+    async def _run_fingerprint_checks(self) -> None:
+        period_s = min(max(self._incremental.interval_s, FINGERPRINT_S_MIN), FINGERPRINT_S_MAX)
         while True:
             await asyncio.sleep(period_s)
-            if self.chains and not self.has_auth_changed:
-                prefix = "users and roles were not checked: "
-                await self._metrics.attempt("auth", self.check_auth(), prefix)
+            if self.chains and not self.is_outdated:
+                prefix = "members, users and roles were not checked: "
+                await self._metrics.attempt("fingerprint", self.check_fingerprint(), prefix)
 
     async def _run_verifications(self) -> None:
         verified_s, connections = monotonic_s(), 1

@@ -10,12 +10,13 @@ from typing import Final
 
 from kvorum.clock import monotonic_s
 from kvorum.errors import KvorumError
-from kvorum.ops.backup.catalog.layout import Owner
+from kvorum.ops.backup.catalog.layout import Owner, list_backups
+from kvorum.ops.backup.catalog.recent import read_recent
 from kvorum.ops.backup.catalog.refusal import warn_of_refusal
 from kvorum.ops.backup.catalog.timeline import utc_now
 from kvorum.ops.backup.full.backup import BackupJob, StoredBackup, take_backup
 from kvorum.ops.backup.full.encryption import UnencryptedError
-from kvorum.ops.backup.full.endpoints import NoMajorityError, fetch_own_cluster
+from kvorum.ops.backup.full.endpoints import MemberEndpoints, NoMajorityError, fetch_own_cluster
 from kvorum.ops.backup.full.maintenance import StoreMaintenance
 from kvorum.ops.backup.service.capture import DivergedError
 from kvorum.ops.backup.service.incremental import IncrementalOptions
@@ -40,7 +41,7 @@ FINISH_S_MAX: Final = 10.0
 END_S_MAX: Final = 15.0
 """At shutdown, the timeout for each step that needs a store, which may hang."""
 LAST_FULL_S_MAX: Final = 45.0
-"""At shutdown, the timeout for a full backup of changed users and roles."""
+"""At shutdown, the timeout for a full backup of changed members, users and roles."""
 STEADY_S: Final = 60.0
 """Unscheduled full backups back off to one per this many seconds."""
 
@@ -57,6 +58,9 @@ class Service:
         self._maintenance = StoreMaintenance(self._job, keeps_locks=True)
         self._locks = list(self._maintenance.locks.values())
         self._cluster_id = ""
+        self._endpoints = MemberEndpoints(job.client)
+        self._directories: dict[Store, list[str]] = {}
+        """The backups of each store at its last check for an encrypted one."""
         self._recording: Recording | None = None
         self._newest: StoredBackup | None = None
         self._divergence = ""
@@ -117,8 +121,8 @@ class Service:
         if recording.broken is None and recording.chains:
             text = "the cluster did not respond, so its last changes may be missing"
             if await self._with_timeout(recording.catch_up(), text, FINISH_S_MAX):
-                text = "the last changes of users and roles may be missing"
-                work = self._metrics.attempt("auth", self._store_auth(recording))
+                text = "the last changes of members, users and roles may be missing"
+                work = self._metrics.attempt("fingerprint", self._store_outdated(recording))
                 await self._with_timeout(work, text, LAST_FULL_S_MAX)
         if recording.broken is not None:
             self._metrics.gaps_total += self._newest is not None
@@ -131,10 +135,10 @@ class Service:
             text = "a store is down or not responding, and lacks the last changes"
             await self._with_timeout(self._finish(recording), text)
 
-    async def _store_auth(self, recording: Recording) -> None:
+    async def _store_outdated(self, recording: Recording) -> None:
         if recording.chains and recording.broken is None:
-            await recording.check_auth()
-        if recording.has_auth_changed and recording.broken is None:
+            await recording.check_fingerprint()
+        if recording.is_outdated and recording.broken is None:
             await self._take(recording, is_for_auth=True)
 
     async def _finish(self, recording: Recording) -> None:
@@ -162,11 +166,10 @@ class Service:
                 is_for_auth = await self._wait_until_due(recording)
 
     async def _take(self, recording: Recording, *, is_for_auth: bool) -> None:
-        metrics, auth = self._metrics, await recording.read_auth()
+        metrics, fingerprint = self._metrics, await recording.read_fingerprint()
         with recording.pinned():
             taken = await take_backup(
-                # Its segments are in plain text by now, so refusing a later backup would not help.
-                self._job if self._newest is None else replace(self._job, may_end_encryption=True),
+                self._job,
                 new_lineage=self._divergence,
                 watched_lineage=recording.lineage,
                 is_for_auth=is_for_auth,
@@ -174,12 +177,13 @@ class Service:
                     self._stores, taken, self._in_use()
                 ),
             )
-            recording.attach(taken, auth)
+            recording.attach(taken, fingerprint)
         if self._newest is None and taken.backup.gap:  # from before this run; later ones are breaks
             metrics.gaps_total += 1
         backup, self._newest = taken.backup, taken
         self._owners, self._cluster_id = self._owners | taken.owners, backup.cluster_id
         self._unpruned = set(self._stores)
+        self._endpoints.learn(taken.members)
         self._has_new_full.set()
         if backup.without_quorum:
             metrics.failed("full", f"{backup.member} has no quorum, so its backup may be stale")
@@ -192,10 +196,10 @@ class Service:
         metrics.report_progress(f"stored {backup.directory}, revision {backup.revision}")
 
     async def _wait_until_due(self, recording: Recording) -> bool:
-        """Wait until a full backup is due. Return whether only users and roles call for it."""
+        """Wait until a full backup is due. Return whether only the fingerprint calls for it."""
         started_s, started = monotonic_s(), utc_now()
         due = self._schedule.next(started)
-        while not (recording.broken or recording.wants_full or recording.has_auth_changed):
+        while not (recording.broken or recording.wants_full or recording.is_outdated):
             now = utc_now()
             if now < started:  # the clock was set back
                 started, due = now, self._schedule.next(now)
@@ -204,18 +208,25 @@ class Service:
             if now >= due:
                 return False
             await asyncio.sleep(POLL_S)
-        if recording.has_auth_changed and recording.broken is None:
-            self._metrics.report_progress("users or roles have changed; taking a full backup")
+        if recording.is_outdated and recording.broken is None:
+            self._metrics.report_progress(
+                "members, users or roles have changed; taking a full backup"
+            )
         self._metrics.full_due_time_seconds = utc_now().timestamp()
-        if monotonic_s() - started_s >= STEADY_S:
+        if (left_s := started_s + STEADY_S - monotonic_s()) <= 0:
             self._unscheduled.reset()
-        await self._unscheduled.wait()
+        else:
+            await race(self._unscheduled.wait(), asyncio.sleep(left_s))
         return not recording.wants_full and utc_now() < due
 
     # The stores.
 
     async def _maintain_stores(self) -> None:
-        """Keep the stores in sync, and apply retention after each full backup. Never returns."""
+        """Keep the stores in sync, and apply retention after each full backup. Never returns.
+
+        Raises:
+            UnencryptedError: another run has begun to encrypt the backups.
+        """
         self._metrics.stores_differ = int(len(self._stores) > 1)
         while True:
             with suppress(TimeoutError):
@@ -226,12 +237,24 @@ class Service:
             if self._newest is None:
                 continue
             idle = await self._wait_for_stores()
+            for store in idle if self._job.checks_encryption else ():
+                await to_daemon_thread(self._check_encryption, store)
             if self._metrics.stores_differ or has_new_full:
                 await self._sync_stores(idle)
             for store in self._unpruned.intersection(idle):
                 await self._apply_retention(store, self._newest)
             for store in self._newest.stores.intersection(idle) if has_new_full else ():
                 await to_daemon_thread(warn_of_refusal, store, self._metrics.report_progress)
+
+    def _check_encryption(self, store: Store) -> None:
+        """Do not wait for the next full backup: the segments until then are in plain text too."""
+        with suppress(StoreError):  # the audits report that
+            if (directories := list_backups(store)) != self._directories.get(store):
+                catalog = read_recent(store)
+                if not catalog.read_error:
+                    self._job.check_encryption([catalog], int(self._cluster_id, 16))
+                    if directories[-1:] == [one.directory for one in catalog.backups[-1:]]:
+                        self._directories[store] = directories  # else one is being written
 
     async def _apply_retention(self, store: Store, taken: StoredBackup) -> None:
         # Repeat while the previous backup receives segments, or the store lacks the new one.

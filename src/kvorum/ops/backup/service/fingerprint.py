@@ -1,4 +1,4 @@
-"""Detects changes of users and roles. They have no revision, so only a full backup has them."""
+"""Detects changes of members, users and roles. They have no revision, so no segment has them."""
 
 from __future__ import annotations
 
@@ -12,15 +12,19 @@ from kvorum.proto.versions import parse_version
 
 
 @dataclass(frozen=True, slots=True)
-class AuthFingerprint:
-    """A fingerprint of a cluster's users and roles."""
+class Fingerprint:
+    """A fingerprint of a cluster's voting members, users and roles."""
 
     has_status: bool
     """It is from AuthStatus. Otherwise it has only the names, no passwords or permissions."""
-    fingerprint: object
+    auth: object
+    voters: list[tuple[str, ...]]
+    """The name and the peer URLs of each."""
 
 
-async def read_auth_state(client: Client, member: Client, member_version: str) -> AuthFingerprint:
+async def read_first_fingerprint(
+    client: Client, member: Client, member_version: str
+) -> Fingerprint:
     """Read a member's state by the best method that the cluster allows. Raises KvorumError."""
     version = parse_version(member_version).cluster
     has_status = version >= AUTH_STATUS_SINCE
@@ -29,14 +33,16 @@ async def read_auth_state(client: Client, member: Client, member_version: str) -
     return await read_fingerprint(member, has_status)
 
 
-async def read_fingerprint(client: Client, has_status: bool) -> AuthFingerprint:
+async def read_fingerprint(client: Client, has_status: bool) -> Fingerprint:
     """Read the state by the method of an earlier one, to compare the two. Raises WireError."""
+    members = (await client.cluster.member_list()).members
+    voters = sorted((one.name, *one.peerURLs) for one in members if not one.isLearner)
     if has_status:
         try:
             status = await client.auth.status()
-            return AuthFingerprint(True, (status.enabled, status.authRevision))
+            return Fingerprint(True, (status.enabled, status.authRevision), voters)
         except WireError as error:
             if status_of(error) != Code.UNIMPLEMENTED:  # as after a downgrade
                 raise
     users, roles = await client.auth.user_list(), await client.auth.role_list()
-    return AuthFingerprint(False, (list(users.users), list(roles.roles)))
+    return Fingerprint(False, (list(users.users), list(roles.roles)), voters)
