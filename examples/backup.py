@@ -2,7 +2,7 @@
 
     python examples/backup.py DIR [ENDPOINT]
 
-Restore it with `etcdutl snapshot restore`. `etcd-backup.sh` also encrypts.
+Restore it with `kvorum restore --store=FILE`. `etcd-backup.sh` also encrypts.
 """
 
 from __future__ import annotations

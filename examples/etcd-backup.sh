@@ -10,7 +10,7 @@
 #     0 * * * * /usr/local/bin/etcd-backup.sh /var/backups/etcd
 # To restore (this verifies the snapshot's SHA-256):
 #     openssl enc -d -aes-256-cbc -pbkdf2 -pass file:backup.key -in etcd-DATE.db.enc -out backup.db
-#     etcdutl --data-dir restored snapshot restore backup.db
+#     kvorum restore --store=backup.db --data-dir=restored --all-members
 set -eu
 umask 077
 keep=${ETCD_BACKUP_KEEP:-24}

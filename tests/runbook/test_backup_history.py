@@ -123,7 +123,7 @@ async def test_change_of_users_is_backed_up_while_running_and_at_shutdown(tmp_pa
         await client.auth.user_add("second", "password")
     snapshot, _, told = built(store, tmp_path)
     assert (users_in(snapshot), figures.last_error) == ([b"second"], "")
-    assert "users, roles and alarms are those of revision 1" in told
+    assert "users and roles are those of revision 1" in told
 
 
 @pytest.mark.parametrize("kind", [extended("stock3.4"), extended("stock3.5")])

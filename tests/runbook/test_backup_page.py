@@ -43,12 +43,9 @@ def test_backup_and_recovery_pages(operator: Operator) -> None:
         member.kill9()
         member.data_dir.rename(disks / member.name)
     restore_the_cluster(operator)
-    operator.open("disaster-recovery.md", "Restore a snapshot file")
-    operator.run_rest()
     operator.open("disaster-recovery.md", "Restore the etcd of a Kubernetes cluster")
     operator.run_rest()
-    operator.open("disaster-recovery.md", "Restore from data directories")
-    operator.run_rest()
+    rehearse(operator)
 
     (segment,) = (disks / "m1/member/wal").glob("*.wal")
     with segment.open("r+b") as wal:
@@ -96,6 +93,20 @@ def restore_to(time: str, operator: Operator) -> None:
     operator.run_rest()
     member.process.terminate()
     operator.finish(member, code=143)
+
+
+def rehearse(operator: Operator) -> None:
+    operator.open("disaster-recovery.md", "Rehearse a restore")
+    operator.run()
+    operator.run()
+    member = operator.begin()
+    member.wait_for("ready to serve client requests")
+    operator.run()
+    operator.run()
+    assert (operator.home / "drill/client:0").is_socket()
+    member.process.terminate()
+    operator.finish(member, code=143)
+    operator.run()
 
 
 def restore_the_cluster(operator: Operator) -> None:

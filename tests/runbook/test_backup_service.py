@@ -11,8 +11,8 @@ from urllib.request import urlopen
 import pyrage
 import pytest
 
-from kvorum.clock import unix_ms
 from kvorum.ops.backup.stores.errors import MANIFEST
+from kvorum.ops.recovery.bump import first_revision
 from tests.support.backups import (
     DEADLINE_S,
     History,
@@ -157,16 +157,16 @@ def test_restore_for_kubernetes_confirms_each_step(tmp_path: Path) -> None:
     with start_server() as server, Calls(server.target) as calls:
         calls.put(b"key", b"value")
         answer_of("backup", "--once", f"--store={tmp_path}", f"--endpoints={server.target}")
-    begun_us = unix_ms() * 1000
+    begun = first_revision(0)
     for confirmed, code, is_made in ((1, 1, False), (2, 1, True), (6, 0, True)):
         data_dir = tmp_path / f"data{confirmed}"
         words = ["restore", f"--store={tmp_path}", f"--data-dir={data_dir}", "--kubernetes"]
         done = kvorum(*words, typed="\n" * confirmed)
         assert (done.returncode, data_dir.exists()) == (code, is_made), done.stderr
-        assert done.stderr.splitlines()[1].startswith("1/7 Stop ALL API servers")
+        assert "has 1 key\n1/7 Stop ALL API servers" in done.stderr
         assert "7/7 Restart the schedulers" in done.stderr
     with start_server(data_dir=data_dir) as restored, Calls(restored.target) as calls:
-        assert begun_us <= calls.revision() <= unix_ms() * 1000
+        assert begun <= calls.revision() <= first_revision(0) < 10**14
 
 
 def test_restore_accepts_37_data_dir(tmp_path: Path) -> None:
@@ -293,7 +293,7 @@ def test_restore_skips_incomplete_and_rejects_damaged_backup(tmp_path: Path) -> 
         (["backup", "--once", "--store=nonsense://x"], "nonsense"),
         (["backup", "--store=.", "--schedule=often"], "five fields are needed"),
         (["backup", "--store=.", "--age-recipient=me"], "not an age public key"),
-        (["restore", "--store=missing", "--data-dir=x"], "no such directory: missing"),
+        (["restore", "--store=missing", "--data-dir=x"], "no such directory or file: missing"),
         (["restore", "--store=.", "--data-dir=x", "--to-time=noon"], "must be like"),
         (["restore", "--store=.", "--data-dir=x", "--to-time=2999-01-01"], "in the future"),
         (["restore", "--store=.", "--save-snapshot=x", "--kubernetes"], "pass --data-dir"),
@@ -308,7 +308,7 @@ def test_restore_skips_incomplete_and_rejects_damaged_backup(tmp_path: Path) -> 
         (["restore", "--store=."], "--data-dir"),
         (["restore", "--store=.", "--data-dir=x", "--to-revision=0"], "must be at least 1"),
         (["restore", "--store=.", "--save-snapshot=x", "--bump-revision=1"], "pass --data-dir"),
-        (["restore", "--from-data-dir=.", "--data-dir=x", "--backup=b"], "are for a --store"),
+        (["restore", "--from-data-dir=.", "--data-dir=x", "--backup=b"], "are for a backup store"),
         (["backup", "--store=.", "--list", "--once"], "mutually exclusive"),
         (["backup", "--store=.", "--secondary-store=./", "--once"], "is the same as"),
         (["backup", "--store=.", "--verify-interval=-1s"], "must not be negative"),

@@ -196,7 +196,7 @@ def test_doctor_reports_restore_by_old_etcdctl_with_a_remedy_that_works(tmp_path
         shutil.rmtree(member.data_dir)
         output_of("snapshot", "restore", snapshot, at, client="stock3.4")
         (remedy,) = told(answer_of("doctor", at, code=FAILED), "problem").values()
-        assert "again with Kvorum's `etcdutl snapshot restore`" in remedy
+        assert "again with `kvorum restore`" in remedy
         shutil.rmtree(member.data_dir)
         output_of("snapshot", "restore", snapshot, at)
         assert not told(answer_of("doctor", at), "problem")

@@ -112,10 +112,8 @@ spec:
         - name: etcd
           {{- include "kvorum.container" . | nindent 10 }}
           command: [kvorum, pod, run{{ if $password }}, --enable-auth{{ end }}]
-          {{- if $restore.store }}
-          args: {{ concat (list "--" "kvorum" "restore" (print "--store=" $restore.store)) $restore.extraArgs | toJson }}
-          {{- else if $restore.snapshot }}
-          args: {{ concat (list "--" "etcdutl" "snapshot" "restore" $restore.snapshot) $restore.extraArgs | toJson }}
+          {{- with or $restore.store $restore.snapshot }}
+          args: {{ concat (list "--" "kvorum" "restore" (print "--store=" .)) $restore.extraArgs | toJson }}
           {{- end }}
           {{- if and $restore.envSecret $restoreNeedsEnv }}
           envFrom:

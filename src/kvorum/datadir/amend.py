@@ -1,4 +1,4 @@
-"""Changes to a restored database, before the only member of its cluster first starts.
+"""Changes to a restored database, before any member of its cluster first starts.
 
 They are in no Raft entry. That is safe because a restored Raft log begins with a snapshot, so every
 later member gets the database itself.
@@ -10,6 +10,7 @@ from contextlib import closing
 from pathlib import Path
 
 from kvorum.auth.store import ROOT, AuthStore
+from kvorum.datadir.adoption import replace_rows
 from kvorum.datadir.hashkv import compact_revision
 from kvorum.datadir.inputs import open_input
 from kvorum.mvcc.revision import main_of, row_key
@@ -20,7 +21,7 @@ from kvorum.proto.raft_auth_pb2 import (
     AuthUserGrantRoleRequest,
 )
 from kvorum.storage.backend import Backend
-from kvorum.storage.buckets import KEY, META, SCHEDULED_COMPACT_REV
+from kvorum.storage.buckets import ALARM, KEY, META, SCHEDULED_COMPACT_REV
 
 
 def read_revision(database: Path) -> int:
@@ -35,6 +36,15 @@ def bump_revision_to(database: Path, revision: int) -> None:
     with closing(Backend.open(database)) as backend:
         backend.put(KEY, row_key(revision), b"")
         backend.put(META, SCHEDULED_COMPACT_REV, row_key(revision))
+
+
+def clear_alarms(database: Path) -> None:
+    """Remove the alarms, which are about the members of the old cluster."""
+    with open_input(database) as rows:
+        if rows.last(ALARM.name) is None:  # opening it for writing would read every page
+            return
+    with closing(Backend.open(database)) as backend:
+        replace_rows(backend, ALARM, [])
 
 
 def enable_auth(database: Path, root_password: bytes) -> None:

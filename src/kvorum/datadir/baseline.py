@@ -83,6 +83,10 @@ class DatabaseBaseline:
         """Return the baseline after `--bump-revision` and `--mark-compacted`."""
         return replace(self, revision=revision, compact_revision=revision)
 
+    def without_alarms(self) -> DatabaseBaseline:
+        """Return the baseline after all alarms have been removed."""
+        return replace(self, alarm_hash=_hash([]))
+
     def advanced_to(self, later: DatabaseBaseline) -> DatabaseBaseline:
         """Return the baseline with the changes that further Raft entries may have led to `later`.
 

@@ -149,21 +149,21 @@ def _check_integrity(source: DatabaseFile, options: RestoreOptions) -> None:
         )
 
 
-def check_disk_space(source: DatabaseFile, staging: Staging) -> None:
-    """Check for enough disk space first, rather than fill a disk that others use."""
+def check_disk_space(source: DatabaseFile, staging: Staging, count: int = 1) -> None:
+    """Check for the space of `count` directories first, rather than fill a disk that others use."""
     try:
-        _check_fits(source, staging, source.size_bytes * COPY_SIZE_FACTOR)
+        _check_fits(source, staging, source.size_bytes * COPY_SIZE_FACTOR, count)
     except ConfigError:
         # Stock's snapshots include their free pages. Only reading all rows tells how many.
         size_bytes = source.size_bytes if is_fresh_copy(source) else copy_size(source)
-        _check_fits(source, staging, size_bytes)
+        _check_fits(source, staging, size_bytes, count)
 
 
-def _check_fits(source: DatabaseFile, staging: Staging, database_bytes: int) -> None:
-    wanted = {staging.data_place(): database_bytes + SPARE_BYTES}
+def _check_fits(source: DatabaseFile, staging: Staging, database_bytes: int, count: int) -> None:
+    wanted = {staging.data_place(): count * database_bytes + SPARE_BYTES}
     log_place = staging.wal_place()
-    # The first WAL segment, and the preallocated next one.
-    wanted[log_place] = wanted.get(log_place, 0) + 2 * SEGMENT_BYTES
+    # The first WAL segment of each, and the preallocated next one of the last.
+    wanted[log_place] = wanted.get(log_place, 0) + (count + 1) * SEGMENT_BYTES
     by_device: dict[int, tuple[Path, int]] = {}
     for place, size in wanted.items():
         device = os.stat(place).st_dev

@@ -40,7 +40,7 @@ A v2 request starts with field 1, so these need no decoding, which saves 1 µs e
 _HEADER_FIELDS: Final = frozenset({"header", "ID"})
 _RESTORE_AGAIN: Final = (
     "If the directory has just been restored with an etcdctl before 3.5, move it away, and restore"
-    " the snapshot again with Kvorum's `etcdutl snapshot restore`"
+    " the snapshot again with `kvorum restore`"
 )
 _REPLACE: Final = "Replace this member, or restore a backup if the cluster has no healthy one"
 

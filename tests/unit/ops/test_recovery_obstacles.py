@@ -12,7 +12,8 @@ from pathlib import Path
 import pytest
 
 from kvorum.cluster.member import Member
-from kvorum.cluster.members import add_change, remove_change
+from kvorum.cluster.members import add_change, promote_change, remove_change, update_change
+from kvorum.datadir.inputs import open_input
 from kvorum.errors import ConfigError
 from kvorum.ops.checks import Checks
 from kvorum.ops.doctor.directory import check_data_dir
@@ -22,9 +23,11 @@ from kvorum.ops.recovery.replay import apply_wal
 from kvorum.proto.raft_internal_pb2 import InternalRaftRequest
 from kvorum.proto.raftpb import Entry, EntryType, HardState
 from kvorum.proto.rpc_pb2 import CORRUPT, AlarmRequest
+from kvorum.storage.buckets import ALARM
 from kvorum.wal import Wal, valid_snapshot_entries
-from tests.support.ops_cli import answer_of, kvorum
-from tests.unit.ops.test_recovery import CHECKS, put, read, recover, stopped_member
+from tests.support.ops_cli import REFUSED, answer_of, kvorum
+from tests.support.params import extended
+from tests.unit.ops.test_recovery import CHECKS, append_to_wal, put, read, stopped_member
 from tests.unit.ops.test_recovery_divergence import rescue
 
 pytestmark = pytest.mark.integration
@@ -121,14 +124,58 @@ async def test_silent_listener_on_a_peer_url_can_be_skipped(tmp_path, monkeypatc
     assert "skipped the check 'peers'" in lines[0]
 
 
-async def test_alarm_of_an_old_member_is_named_with_its_remedy(tmp_path, capsys):
+def append_alarm(data_dir, member_id, action=AlarmRequest.ACTIVATE):
+    alarm = AlarmRequest(action=action, memberID=member_id, alarm=CORRUPT)
+    append_to_wal(data_dir, [InternalRaftRequest(alarm=alarm)])
+
+
+def alarms_in(path):
+    with open_input(path) as database:
+        return [*database.rows(ALARM.name)]
+
+
+@pytest.mark.parametrize("whose", ["own", "another's", extended("everyone's"), extended("cleared")])
+async def test_corrupt_alarm_is_dropped_only_if_it_is_another_members(whose, tmp_path):
+    data_dir = await member_with_key(tmp_path)
+    member_id = {"another's": 0xABC, "everyone's": 0}.get(whose, read(data_dir).member_id)
+    append_alarm(data_dir, member_id)
+    if whose == "cleared":
+        append_alarm(data_dir, member_id, AlarmRequest.DEACTIVATE)
+    saved, database = tmp_path / "saved.db", data_dir / "member/snap/db"
+    for words, result in (
+        (("restore", f"--from-data-dir={data_dir}", f"--save-snapshot={saved}"), saved),
+        (("recover-quorum", f"--data-dir={data_dir}"), database),
+    ):
+        before, done = database.read_bytes(), kvorum(*words)
+        if whose in {"own", "everyone's"}:
+            assert (done.returncode, database.read_bytes()) == (REFUSED, before)
+            assert re.search(r"(?s)has a CORRUPT alarm.*--skip-check=corrupt", done.stderr)
+            done = kvorum(*words, "--skip-check=corrupt")
+        assert (done.returncode, alarms_in(result)) == (0, []), done.stderr
+
+
+async def test_file_with_any_corrupt_alarm_is_refused(tmp_path):
     alarm = AlarmRequest(action=AlarmRequest.ACTIVATE, memberID=0xABC, alarm=CORRUPT)
     data_dir = await member_with_key(tmp_path, InternalRaftRequest(alarm=alarm))
-    warning = r"member abc has left a CORRUPT alarm.*`etcdctl alarm disarm`"
-    done = kvorum("restore", f"--from-data-dir={data_dir}", f"--data-dir={tmp_path / 'new'}")
-    assert re.search(warning, done.stderr)
-    recover(data_dir)
-    assert re.search(warning, capsys.readouterr().out)
+    words = "restore", f"--store={data_dir}/member/snap/db", f"--data-dir={tmp_path / 'new'}"
+    for skipped, needed in ((), "checksum"), (["--skip-check=checksum"], "corrupt"):
+        done = kvorum(*words, *skipped)
+        assert (done.returncode, f"add --skip-check={needed}" in done.stderr) == (REFUSED, True)
+    answer_of(*words, "--skip-check=checksum", "--skip-check=corrupt")
+    assert not alarms_in(tmp_path / "new/member/snap/db")
+
+
+async def test_members_of_a_directory_include_the_committed_changes_in_its_wal(tmp_path):
+    data_dir = await member_with_key(tmp_path)
+    added = [Member(id=n, peer_urls=(f"http://m{n}:1",), is_learner=True) for n in (7, 8, 9)]
+    changes = [add_change(0, member) for member in added]
+    changes += promote_change(0, 7), update_change(0, 7, ["http://new:1"]), remove_change(0, 8)
+    change_members(data_dir, *changes, is_committed=True)
+    change_members(data_dir, remove_change(0, 9), is_committed=False)
+    assert read(data_dir).latest_members()[1:] == [
+        Member(id=7, peer_urls=("http://new:1",)),
+        added[2],
+    ]
 
 
 async def test_unreadable_end_of_the_wal_is_reported(tmp_path):

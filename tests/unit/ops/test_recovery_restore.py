@@ -47,7 +47,7 @@ def test_restore_for_stock_into_empty_directory_keeps_that_directory(
     assert not [name for name in names_below(tmp_path) if "restoring" in name]
     cluster = check_options(wanted)
     other = Identity.of(1, cluster.members[0].id, cluster.members)
-    assert verify_result(data_dir, wal_dir, baseline, other) == [
+    assert verify_result(data_dir, wal_dir, baseline.without_alarms(), other) == [
         f"cluster id: expected 1, found {cluster.cluster_id:x}"
     ]
 

@@ -25,6 +25,10 @@ STEPS: Final = (
     "Start the API servers.",
     "Restart the schedulers, the controller managers and the kubelets.",
 )
+_GO_BACK: Final = (
+    "The old data directories are unchanged. To go on with them, start the members, and then the"
+    " API servers."
+)
 LINES: Final = tuple(f"{number}/{len(STEPS)} {step}" for number, step in enumerate(STEPS, 1))
 
 
@@ -38,7 +42,11 @@ def prompt_steps() -> Iterator[None]:
     for index, line in enumerate(LINES):
         write_error(f"{line}\n")
         if STEPS[index] == _RESTORE:
-            yield
+            try:
+                yield
+            except BaseException:
+                write_error(f"{_GO_BACK}\n")
+                raise
             continue
         write_error("    Press Enter when that is done.\n")
         confirmed = b""

@@ -6,10 +6,11 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 
 from kvorum.cli.etcdutl.file_work import describe
-from kvorum.cli.kvorum.runner import Outcome
+from kvorum.cli.kvorum.runner import Outcome, refusal
 from kvorum.cli.shared.exits import CommandError
 from kvorum.cli.shared.interrupts import cleanup_on_signal
 from kvorum.errors import ConfigError, KvorumError
+from kvorum.ops.errors import RefusedError
 
 
 @contextmanager
@@ -22,6 +23,8 @@ def offline() -> Iterator[None]:
     with cleanup_on_signal():
         try:
             yield
+        except RefusedError as error:
+            raise refusal(error) from None
         except (KvorumError, OSError) as error:
             is_usage_error = isinstance(error, ConfigError)
             code = Outcome.WRONG_USE if is_usage_error else Outcome.FAILED

@@ -4,10 +4,13 @@ from __future__ import annotations
 
 import shlex
 from collections.abc import Sequence
-from dataclasses import dataclass
+from contextlib import suppress
+from dataclasses import dataclass, replace
 from itertools import zip_longest
 from pathlib import Path
 from typing import Final
+
+from google.protobuf.message import DecodeError
 
 from kvorum.cluster.member import Member
 from kvorum.datadir.dump import find_wal_directory
@@ -20,7 +23,10 @@ from kvorum.datadir.stored_state import check_indexes, index_of
 from kvorum.errors import ConfigError, CorruptionError, KvorumError
 from kvorum.ops.checks import Checks
 from kvorum.ops.errors import OperationError
-from kvorum.proto.raftpb import ConfState, Entry
+from kvorum.ops.recovery.alarms import corrupt_in
+from kvorum.proto.raft_internal_pb2 import InternalRaftRequest
+from kvorum.proto.raftpb import ConfChange, ConfChangeType, ConfState, Entry, EntryType
+from kvorum.proto.rpc_pb2 import CORRUPT, AlarmRequest
 from kvorum.proto.versions import Version, parse_version
 from kvorum.storage import buckets
 from kvorum.wal import WalContents, WalSnapshot, read_wal, valid_snapshot_entries
@@ -113,6 +119,41 @@ class Survivor:
         """The cluster's other members."""
         others = [member for member in self.members if member.id != self.member_id]
         return tuple(sorted(others, key=lambda member: member.name))
+
+    def latest_members(self) -> list[Member]:
+        """Return the members after the committed changes that only the WAL has."""
+        members, commit = {member.id: member for member in self.members}, self.commit_index
+        for entry in self._unapplied(EntryType.CONF_CHANGE):
+            change = ConfChange.decode(entry.data or b"")
+            if entry.index > commit:
+                break
+            if change.type == ConfChangeType.REMOVE_NODE:
+                members.pop(change.node_id, None)
+            elif change.context:
+                given = Member.decode(change.context)
+                known = members.get(change.node_id, given)
+                if change.type == ConfChangeType.UPDATE_NODE:
+                    members[known.id] = replace(known, peer_urls=given.peer_urls)
+                else:
+                    members[known.id] = replace(known, is_learner=given.is_learner)
+        return [*members.values()]
+
+    def corrupt_members(self) -> set[int]:
+        """Return the member IDs of the CORRUPT alarms, once the WAL is applied."""
+        with open_input(self.database) as database:
+            corrupt = corrupt_in(database)
+        for entry in self._unapplied(EntryType.NORMAL):
+            with suppress(DecodeError):  # a v2 request
+                alarm = InternalRaftRequest.FromString(entry.data or b"").alarm
+                if (alarm.alarm, alarm.action) == (CORRUPT, AlarmRequest.ACTIVATE):
+                    corrupt.add(alarm.memberID)
+                elif (alarm.alarm, alarm.action) == (CORRUPT, AlarmRequest.DEACTIVATE):
+                    corrupt.discard(alarm.memberID)
+        return corrupt
+
+    def _unapplied(self, kind: EntryType) -> list[Entry]:
+        entries = self.log.entries
+        return [one for one in entries if one.index > self.applied_index and one.type == kind]
 
     def entries_after(self, index: int) -> list[Entry] | None:
         """Return the rest of its Raft log; None if the WAL does not reach back to `index`."""

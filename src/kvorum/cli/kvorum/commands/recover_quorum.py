@@ -22,6 +22,7 @@ from kvorum.errors import ConfigError
 from kvorum.ops.cluster_status import ClusterView, MemberView, fetch_cluster_status
 from kvorum.ops.errors import OperationError
 from kvorum.ops.members.plan import add_command
+from kvorum.ops.recovery.alarms import CORRUPT_CHECK
 from kvorum.ops.recovery.bump import BUMP, BUMP_HELP, add_bump
 from kvorum.ops.recovery.quorum import PEERS_CHECK, check_recovery, force_new_cluster
 from kvorum.ops.recovery.survivor import read_survivors
@@ -54,7 +55,7 @@ The revision is bumped and marked as compacted, so that every watcher lists its 
 @flag("wal-dir", STRINGS, [], "their --wal-dir, if they have one, in the same order")
 @flag("copy-dir", PATH, "", "where to copy the original  [default: beside the data directory]")
 @flag(BUMP, UINT64, 0, BUMP_HELP)
-@skip_check_flag(PEERS_CHECK)
+@skip_check_flag(CORRUPT_CHECK, PEERS_CHECK)
 def recover_quorum(call: Context) -> None:
     with cleanup_on_signal():
         run_operation(call, _recover_resumably if call.get_strings("data-dir") else _print_steps)
