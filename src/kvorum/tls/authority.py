@@ -2,11 +2,13 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable, Mapping, Sequence
+from contextlib import suppress
 from datetime import UTC, datetime, timedelta
 from enum import Enum
 from ipaddress import ip_address
 from pathlib import Path
+from typing import NamedTuple
 
 from cryptography import x509
 from cryptography.hazmat.primitives.serialization import Encoding
@@ -14,6 +16,7 @@ from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 
 from kvorum.durable import replace_file
 from kvorum.errors import ConfigError
+from kvorum.tls.history import History
 from kvorum.tls.issuer import CLOCK_SKEW, Signer, is_signed_by, key_usage, new_key, sign_ca
 from kvorum.tls.pem import SigningKey, read_certs, read_crl, read_key, write_certs, write_key
 
@@ -33,12 +36,25 @@ kubeadm keeps it in the parent of etcd's PKI directory.
 """
 
 
+type Files = dict[x509.Certificate, Path]
+"""Certificates, each with a file that has it."""
+
+
+class Revocation(NamedTuple):
+    """The certificates that a revocation has considered."""
+
+    revoked: Files
+    spared: Files
+    """Those of the same file names that stay valid, because they have another subject."""
+
+
 class Authority:
     """A CA in a directory.
 
     ca.crt    the trust bundle: the CA certificate, and a second one during a rotation
     ca.key    the private key
     ca.crl    the certificate revocation list
+    issued/   a copy of each certificate that it has issued or overwritten
     """
 
     def __init__(
@@ -52,6 +68,7 @@ class Authority:
         public = key.public_key()
         self.cert = next(cert for cert in trusted if cert.public_key() == public)
         self._signer = Signer(self.cert, key)
+        self._history = History(directory / "issued")
 
     @classmethod
     def create(
@@ -92,6 +109,7 @@ class Authority:
         key: Path,
         *,
         common_name: str,
+        node: str = "",
         hosts: Sequence[str] = (),
         usage: Usage = Usage.PEER,
         days: int = 365,
@@ -103,6 +121,7 @@ class Authority:
             cert: The certificate file.
             key: The key file, which gets mode 0600.
             common_name: The CN, which is the user name with certificate auth. May be empty.
+            node: The OU, which tells apart the nodes that share a file name and a CN.
             hosts: The DNS names and IP addresses for the SAN extension.
             usage: The extended key usage.
             days: The validity, capped at the CA's expiry.
@@ -119,10 +138,12 @@ class Authority:
         if hosts:
             extensions.append((x509.SubjectAlternativeName(map(host_name, hosts)), False))
         private = new_key()
-        subject = _name(common_name) if common_name else x509.Name([])
+        unit = [x509.NameAttribute(NameOID.ORGANIZATIONAL_UNIT_NAME, node)] if node else []
+        subject = x509.Name([*unit, *(_name(common_name) if common_name else ())])
         signed = self._signer.sign(
             subject, private.public_key(), extensions, timedelta(days=days), valid_from
         )
+        self._remember(cert, signed)
         write_key(key, private)
         write_certs(cert, [signed])
 
@@ -152,6 +173,7 @@ class Authority:
             ],
             length if days is None else timedelta(days=days),
         )
+        self._remember(cert, new)
         if key is not None and private is not None:
             write_key(key, private)
         write_certs(cert, [new])
@@ -175,35 +197,76 @@ class Authority:
             ConfigError, OSError
         """
         revoked = read_crl(self.crl_path)
-        beside = sorted(self.directory.glob("*.crt"))
-        above = self.directory.parent / f"{APISERVER}.crt"
         found = []
-        for path in [*beside, above] if above.exists() else beside:
+        for path in self._files():
             cert = read_certs(path)[0]
-            signed = any(is_signed_by(cert, one) for one in self.trusted)
-            if signed and path != self.cert_path and cert.serial_number not in revoked:
+            if self._has_signed(cert) and cert.serial_number not in revoked:
                 found.append(path)
         return found
 
-    def revoke(self, certs: Iterable[Path]) -> None:
-        """Revoke certificates by adding them to `ca.crl`.
+    def revoke(self, paths: Iterable[Path]) -> Revocation:
+        """Add certificates to `ca.crl`, with all others of the same file name and subject.
+
+        That includes those that have expired, or whose CA was removed: they may still have open
+        connections.
 
         Raises:
             ConfigError, OSError
         """
-        revoked = self._serials(certs) | read_crl(self.crl_path)
-        # DER, not PEM: with a PEM CRL, stock members from 3.6 on reject every client.
-        replace_file(self.crl_path, self._signer.sign_crl(revoked).public_bytes(Encoding.DER))
-
-    def _serials(self, certs: Iterable[Path]) -> dict[int, datetime]:
+        revoked, others = self._find_namesakes({path: self._read_own(path) for path in paths})
         now = datetime.now(UTC)
-        return {self._read_own(cert).serial_number: now for cert in certs}
+        listed = {cert.serial_number: now for cert in revoked} | read_crl(self.crl_path)
+        # DER, not PEM: with a PEM CRL, stock members from 3.6 on reject every client.
+        replace_file(self.crl_path, self._signer.sign_crl(listed).public_bytes(Encoding.DER))
+        spared = {
+            cert: path
+            for cert, path in others.items()
+            if cert.serial_number not in listed
+            and cert.not_valid_after_utc > now
+            and self._has_signed(cert)
+        }
+        return Revocation(revoked, spared)
+
+    def _find_namesakes(self, given: Mapping[Path, x509.Certificate]) -> tuple[Files, Files]:
+        """Return all certificates of the given file names: of the given subjects, and of others."""
+        copies = self._history.copies()
+        subjects = {cert.serial_number: cert.subject for cert in given.values()}
+        wanted = {(path.name, cert.subject) for path, cert in given.items()}
+        # A given file may be a renamed copy.
+        wanted |= {
+            (one.file_name, subjects[one.serial]) for one in copies if one.serial in subjects
+        }
+        names = {name for name, _ in wanted}
+        found = [(name, read_certs(path)[0], path) for path, name, _ in copies if name in names]
+        for path in self._files():  # an earlier release or another tool may have issued it
+            if path.name in names and self._has_signed(cert := read_certs(path)[0]):
+                found.append((path.name, cert, path))
+        found += [(path.name, cert, path) for path, cert in given.items()]
+        return (
+            {cert: path for name, cert, path in found if (name, cert.subject) in wanted},
+            {cert: path for name, cert, path in found if (name, cert.subject) not in wanted},
+        )
+
+    def _remember(self, path: Path, new: x509.Certificate) -> None:
+        """Call this before `path` is written, so that a crash loses neither serial number."""
+        with suppress(ConfigError):  # there is no old certificate, or none of this CA
+            self._history.add(path.name, self._read_own(path))
+        self._history.add(path.name, new)
+
+    def _files(self) -> list[Path]:
+        """Return the certificate files that belong to the directory, without the CA's."""
+        beside = [path for path in sorted(self.directory.glob("*.crt")) if path != self.cert_path]
+        above = self.directory.parent / f"{APISERVER}.crt"
+        return [*beside, above] if above.exists() else beside
+
+    def _has_signed(self, cert: x509.Certificate) -> bool:
+        return any(is_signed_by(cert, one) for one in self.trusted)
 
     def _read_own(self, path: Path) -> x509.Certificate:
         cert = read_certs(path)[0]
         if cert in self.trusted:
             raise ConfigError(f"{path}: this is the CA itself; `rotate-ca` replaces it")
-        if not any(is_signed_by(cert, one) for one in self.trusted):
+        if not self._has_signed(cert):
             raise ConfigError(f"{path}: this was not signed by {self.cert_path}")
         return cert
 

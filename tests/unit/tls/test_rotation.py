@@ -115,7 +115,7 @@ def test_interrupted_step_can_be_repeated(
         assert not list(work.glob("ca-*.key"))
         if changes.left is not None:  # there were no more changes to break off at
             break
-    assert number == 9
+    assert number == 11
 
 
 def test_steps_cannot_be_skipped(directory: Path) -> None:

@@ -19,6 +19,7 @@ from cryptography import x509
 from cryptography.hazmat.primitives.serialization import Encoding
 
 from kvorum.cli.kvorum.program import run
+from kvorum.tls.pem import read_crl
 from tests.support.certificates import Certificates, Pair
 from tests.support.servers import free_port
 from tests.unit.tls.handshakes import handshake
@@ -101,10 +102,10 @@ def test_pair_of_an_api_server_needs_no_name(pki: Commands) -> None:
 def test_existing_files_are_replaced_only_on_request(pki: Commands, directory: Path) -> None:
     pki("init")
     pki("issue", "server", "m1")
-    before = {path: path.read_bytes() for path in directory.iterdir()}
+    before = {path: path.read_bytes() for path in directory.rglob("*.*")}
     assert "ca.crt already exists" in pki("init", code=1)
     assert "m1.crt already exists" in pki("issue", "server", "m0", "m1", code=1)
-    assert {path: path.read_bytes() for path in directory.iterdir()} == before
+    assert {path: path.read_bytes() for path in directory.rglob("*.*")} == before
     pki("issue", "server", "m1", "--overwrite")
     assert (directory / "m1.key").read_bytes() != before[directory / "m1.key"]
 
@@ -162,6 +163,90 @@ def test_revoked_certificate_is_shown_as_such_and_not_renewed(
     crl.write_bytes(x509.load_der_x509_crl((directory / "ca.crl").read_bytes()).public_bytes(PEM))
     with pytest.raises(ssl.SSLCertVerificationError, match="revoked"):
         handshake(server, laptop, server_ca=ca, client_ca=ca, crl=crl)
+
+
+def revoke(pki: Commands, *words: str) -> tuple[set[str], set[str]]:
+    """The serials that the command lists as revoked and as spared."""
+    answer = json.loads(pki("revoke", *words, "--output=json"))
+    return {one["serial"] for one in answer["revoked"]}, {one["serial"] for one in answer["spared"]}
+
+
+def listed(directory: Path) -> set[str]:
+    return {f"{serial:x}" for serial in read_crl(directory / "ca.crl")}
+
+
+def test_revoke_lists_every_certificate_of_the_name(pki: Commands, directory: Path) -> None:
+    pki("init")
+    pki("issue", "client", "laptop-1")
+    certs = pki.certs("issue", "client", "laptop")
+    certs += pki.certs("renew", "pki/laptop.crt")
+    certs += pki.certs("renew", "pki/laptop.crt", "--new-key")
+    certs += pki.certs("issue", "client", "laptop", "--overwrite")
+    pki("rotate-ca", "trust")
+    certs += [one for one in pki.certs("rotate-ca", "renew") if one["common_name"] == "laptop"]
+    serials = {cert["serial"] for cert in certs}
+    assert (len(serials), listed(directory)) == (5, set())
+    assert revoke(pki, "pki/laptop.crt") == (serials, set())
+    assert listed(directory) == serials
+    text = pki("revoke", "pki/laptop.crt")
+    assert all(f"  {serial}  CN=laptop, valid until " in text for serial in serials)
+
+
+def test_revoke_takes_an_old_or_renamed_copy(pki: Commands, directory: Path) -> None:
+    pki("init")
+    certs = pki.certs("issue", "client", "laptop")
+    shutil.copy(directory / "laptop.crt", "stolen.pem")
+    certs += pki.certs("renew")
+    assert revoke(pki, "stolen.pem")[0] == {cert["serial"] for cert in certs}
+    shown = {one["source"]: one["problems"] for one in pki.certs("revoke", "stolen.pem")}
+    assert shown == {name: ["it was revoked"] for name in ("stolen.pem", "pki/laptop.crt")}
+
+
+@pytest.mark.parametrize("is_renewed", [False, True])
+def test_revoke_covers_the_files_of_a_directory_without_history(
+    pki: Commands, directory: Path, is_renewed: bool
+) -> None:
+    """As an earlier release or kubeadm leaves it."""
+    pki("init")
+    certs = pki.certs("issue", "client", "laptop")
+    shutil.copy(directory / "laptop.crt", "laptop.crt")
+    certs += pki.certs("renew")
+    shutil.rmtree(directory / "issued")
+    certs += pki.certs("renew") if is_renewed else []
+    assert revoke(pki, "laptop.crt")[0] == {cert["serial"] for cert in certs}
+
+
+def test_revoke_spares_the_other_nodes(pki: Commands, directory: Path) -> None:
+    pki("init")
+    first, second = (pki.certs("issue", "kubeadm", node, "--overwrite") for node in ("n1", "n2"))
+    copies = [f"pki/issued/{Path(one['source']).name}-{one['serial']}.pem" for one in first]
+    serials = tuple({cert["serial"] for cert in certs} for certs in (first, second))
+    assert revoke(pki, *copies) == serials
+    assert listed(directory) == serials[0]
+    assert "Still valid, because of another subject:\n" in pki("revoke", copies[0])
+
+
+def test_revoke_with_a_damaged_history_changes_nothing(pki: Commands, directory: Path) -> None:
+    pki("init")
+    pki("issue", "client", "laptop")
+    (copy,) = (directory / "issued").iterdir()
+    pki("renew")
+    copy.write_text("")
+    assert copy.name in pki("revoke", "pki/laptop.crt", code=1)
+    assert not listed(directory)
+
+
+@pytest.mark.parametrize(
+    ("words", "is_in_use"), [("server m1", True), ("apiserver", True), ("client bob", False)]
+)
+def test_revoke_names_the_flags_and_the_safe_order(
+    pki: Commands, words: str, is_in_use: bool
+) -> None:
+    pki("init")
+    text = pki("revoke", pki.certs("issue", *words.split())[0]["source"])
+    assert "--client-crl-file and --peer-crl-file" in text
+    steps = ("1. Issue a new pair", "2. Deploy it", "3. Copy pki/ca.crl")
+    assert [step in text for step in steps] == [is_in_use] * 3
 
 
 def test_only_certificates_of_the_ca_can_be_revoked(pki: Commands, tmp_path: Path) -> None:

@@ -42,6 +42,7 @@ class _Pair:
 
     cert: Path
     common_name: str
+    node: str = ""
     hosts: tuple[str, ...] = ()
 
     @property
@@ -76,6 +77,7 @@ def issue(call: Context) -> None:
                 pair.cert,
                 pair.key,
                 common_name=pair.common_name,
+                node=pair.node,
                 hosts=pair.hosts,
                 # A member is also a client: of its peers and, in stock etcd's gateway, of itself.
                 usage=Usage.PEER if pair.hosts else Usage.CLIENT,
@@ -98,9 +100,11 @@ def _pairs(kind: str, words: list[str], directory: Path) -> Iterator[_Pair]:
             name, hosts = _parse_name(word)
             for file in ("server", "peer"):
                 yield _Pair(cert=directory / f"{file}.crt", common_name=name, hosts=hosts)
-            health = "healthcheck-client"
-            yield _Pair(cert=directory / f"{health}.crt", common_name=f"kube-etcd-{health}")
-            yield _Pair(cert=directory.parent / f"{APISERVER}.crt", common_name=f"kube-{APISERVER}")
+            for cert, user in (
+                (directory / "healthcheck-client.crt", "kube-etcd-healthcheck-client"),
+                (directory.parent / f"{APISERVER}.crt", f"kube-{APISERVER}"),
+            ):
+                yield _Pair(cert=cert, common_name=user, node=name)
         case "apiserver", []:
             yield _Pair(cert=directory / f"{APISERVER}.crt", common_name=f"kube-{APISERVER}")
         case _:
