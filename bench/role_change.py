@@ -46,13 +46,13 @@ def open_watches(server: Server, token: str, count: int, streams: int, stack: Ex
         client.wait(last, for_end=False)
 
 
-def probe(server: Server, token: str) -> Figures:
+def probe(server: Server, token: str, duration_s: float = PROBE_S) -> Figures:
     def loop_cpu_s() -> float:
         return int(Path(f"/proc/{server.pid}/schedstat").read_text().split()[0]) / 1e9
 
     stall_s = cpu_s = 0.0
     with Http2(server.client_port, None) as client:
-        until_s = time.monotonic() + PROBE_S
+        until_s = time.monotonic() + duration_s
         while (started_s := time.monotonic()) < until_s:
             cpu_before_s = loop_cpu_s()
             client.call("KV.Range", token, key=b"a1", serializable=True)

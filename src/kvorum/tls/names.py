@@ -6,9 +6,14 @@ Source: Go crypto/x509 (VerifyHostname), etcd client/pkg/transport; checked agai
 from __future__ import annotations
 
 import re
-from typing import Final, NamedTuple
+from typing import TYPE_CHECKING, Final, NamedTuple
 
 from kvorum.resolving import canonical_address
+
+if TYPE_CHECKING:
+    from collections.abc import Sequence
+
+    from kvorum.tls.der import Cert
 
 _HOST_NAME: Final = re.compile(r"\w[\w-]*(\.\w[\w-]*)*", re.ASCII)
 _DOMAIN: Final = re.compile(r"[!-\-/-~]+(\.[!-\-/-~]+)*")
@@ -31,6 +36,19 @@ class PeerIdentity(NamedTuple):
     dns_names: tuple[str, ...] = ()
     addresses: tuple[str, ...] = ()
     """IP addresses in canonical form."""
+    serials: tuple[int, ...] = ()
+    """Of all certificates that the holder has sent. A CRL that lists any rejects it."""
+
+    @staticmethod
+    def of(cert: Cert, serials: tuple[int, ...] = ()) -> PeerIdentity:
+        addresses = tuple(map(canonical_address, cert.addresses))
+        return PeerIdentity(cert.common_name, cert.dns_names, addresses, serials)
+
+    def missing_names(self, cns: Sequence[str], hostnames: Sequence[str]) -> Sequence[str]:
+        """Apply the rule of `--peer-cert-allowed-*`. Return the names of which it needs one."""
+        if cns and self.common_name not in cns:
+            return cns
+        return () if any(map(self.matches_host, hostnames)) else hostnames
 
     def matches_host(self, host: str) -> bool:
         """Return whether the certificate is valid for a host name or IP address."""

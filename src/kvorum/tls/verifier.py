@@ -8,7 +8,6 @@ from hashlib import sha256
 from threading import Lock
 from typing import Final, NamedTuple
 
-from kvorum.resolving import canonical_address
 from kvorum.tls.alerts import Alert, RejectedError
 from kvorum.tls.der import Outline
 from kvorum.tls.names import PeerIdentity
@@ -24,7 +23,6 @@ MAX_UNUSED_BYTES: Final = 8 * 1024
 class _Verified(NamedTuple):
     chain_digest: bytes
     holder: PeerIdentity
-    serials: tuple[int, ...]
     valid_from: datetime
     valid_until: datetime
 
@@ -47,8 +45,8 @@ class Verifier:
         is_resumed: bool,
         has_key: bool = True,
         revoked: Container[int] = (),
-    ) -> tuple[PeerIdentity, tuple[int, ...]]:
-        """Return the leaf's identity and the serial numbers of all certificates in `chain`.
+    ) -> PeerIdentity:
+        """Return the leaf's identity, with the serial numbers of all certificates in `chain`.
 
         A resumed session is judged by the last remembered chain of its leaf, which must therefore
         be one that the owner of the leaf was admitted with.
@@ -74,15 +72,15 @@ class Verifier:
             raise RejectedError(text, Alert.EXPIRED_CERTIFICATE)
         if not (known and is_current and (is_resumed or known.chain_digest == digest)):
             known = self._verify(chain, digest)
-        if not has_key or any(serial in revoked for serial in known.serials):
-            return known.holder, known.serials
+        if not has_key or any(serial in revoked for serial in known.holder.serials):
+            return known.holder
         with self._lock:
             self._verified.pop(leaf_digest, None)
             self._verified[leaf_digest] = known
             if len(self._verified) > MAX_REMEMBERED_CHAINS:
                 del self._verified[next(iter(self._verified))]
             self._forget_expired()
-        return known.holder, known.serials
+        return known.holder
 
     def _forget_expired(self) -> None:
         """Sweep the cache once in as many uses as it has entries, at a constant cost per use."""
@@ -107,10 +105,7 @@ class Verifier:
                     decoded(cert)
         return _Verified(
             digest,
-            PeerIdentity(
-                leaf.common_name, leaf.dns_names, tuple(map(canonical_address, leaf.addresses))
-            ),
-            tuple(cert.serial for cert in certs),
+            PeerIdentity.of(leaf, tuple(cert.serial for cert in certs)),
             max(cert.valid_from for cert in path),
             min(cert.valid_until for cert in path),
         )

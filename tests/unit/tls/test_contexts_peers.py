@@ -15,6 +15,7 @@ from kvorum.logs.logger import NO_LOG
 from kvorum.tls.contexts import TlsClient, TlsServer
 from kvorum.tls.info import TlsInfo
 from tests.support import chains
+from tests.support.certificates import Certificates
 from tests.support.chains import Case, authority, member
 from tests.unit.tls.test_contexts import refusal, warnings_of
 from tests.unit.tls.test_verifier import CA, ENCIPHERS_ONLY, REJECTED, files, issued, usage
@@ -91,6 +92,38 @@ def test_reload_compares_with_the_pair_in_use(tmp_path: Path) -> None:
     for serial, faults, in_use in ((2, set(), "2"), (3, {"expired"}, "2"), (4, {"expired"}, "2")):
         peer_files(tmp_path, case_with(faults, serial))
         assert side.certificates()[0].serial == in_use
+
+
+def with_rule(made: Certificates, rule: str, name: str, *, is_for_peers: bool = True) -> TlsInfo:
+    """Issue the same files for `name`. The rule allows `a` and `b`."""
+    cert, key = map(str, made.pair("peer", common_name=name, hosts=[name]))
+    info = TlsInfo(cert_file=cert, key_file=key, trusted_ca_file=str(made.ca))
+    return replace(info, is_for_peers=is_for_peers, **{f"allowed_{rule}s": ("a", "b")})
+
+
+@SIDES
+@pytest.mark.parametrize("rule", ["cn", "hostname"])
+def test_reload_keeps_a_pair_that_has_an_allowed_name(
+    tmp_path: Path, kind: Kind, rule: str
+) -> None:
+    made = Certificates(tmp_path)
+    info = with_rule(made, rule, "x")
+    assert f"it lacks the name a or b of --peer-cert-allowed-{rule}" in warnings_of(info, kind)[0]
+    side = kind(info, NO_LOG)
+    assert not side.find_certain_rejection()  # the rule may list only the other members
+    for name, in_use in (("y", "y"), ("a", "a"), ("x", "a"), ("b", "b")):
+        with_rule(made, rule, name)
+        assert side.certificates()[0].common_name == in_use
+        assert side.reload_states()[0][1] == (name != in_use)
+        missing = [("a", info.cert_file), ("b", info.cert_file)] if name != in_use else []
+        assert side.missing_names() == missing
+
+
+def test_rule_for_clients_does_not_judge_the_members_certificate(tmp_path: Path) -> None:
+    made = Certificates(tmp_path)
+    side = TlsServer(with_rule(made, "hostname", "a", is_for_peers=False), NO_LOG)
+    with_rule(made, "hostname", "x")
+    assert side.certificates()[0].common_name == "x"
 
 
 @pytest.mark.parametrize("fault", TEXTS)

@@ -166,7 +166,7 @@ def _verify_as_go(verifier: Verifier, chain: Sequence[bytes], host: str) -> None
     from kvorum.tls.alerts import Alert, RejectedError  # noqa: PLC0415 - cryptography
 
     try:
-        holder, _ = verifier.verify(chain, is_resumed=False)
+        holder = verifier.verify(chain, is_resumed=False)
     except RejectedError as error:
         texts = {Alert.UNKNOWN_CA: UNKNOWN_AUTHORITY, Alert.EXPIRED_CERTIFICATE: EXPIRED}
         raise PermissionError(texts.get(error.alert, str(error))) from None

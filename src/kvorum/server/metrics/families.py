@@ -277,6 +277,17 @@ TLS: tuple[Family, ...] = (
         "1 while a changed certificate, CA or CRL file cannot be loaded.",
         "path",
     ),
+    gauge(
+        "kvorum_tls_peer_name_missing",
+        "1 for each allowed name, while a changed peer certificate is not loaded for lack of one.",
+        "name",
+        "path",
+    ),
+    gauge(
+        "kvorum_tls_peer_url_unchecked",
+        "1 for each http peer URL of a member that was told to check peer certificates.",
+        "url",
+    ),
 )
 """Kvorum only: see `embed.tls`."""
 

@@ -109,7 +109,7 @@ def _fetch_certificate(url: str, call: Context) -> Certificate:
     chain = session.peer_chain()
     served = inspect(url, [parse_cert(chain[0], f"{host}:{port}")], None)
     try:
-        Verifier(trust, SERVER_AUTH).verify(chain, is_resumed=False)[0].check_host(host)
+        Verifier(trust, SERVER_AUTH).verify(chain, is_resumed=False).check_host(host)
     except PermissionError as error:
         if str(error) not in served.problems:
             return served.with_problems([f"clients reject it: {error}"])
