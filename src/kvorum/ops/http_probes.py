@@ -113,14 +113,6 @@ def _responds_to_anonymous(url: str, protocol: str) -> bool | None:
         return False if is_reached else None
 
 
-def peer_certificate_until(
-    url: str, tls: TlsOptions | None, *, verify: bool = True
-) -> datetime | str:
-    """Return when the certificate at a peer URL expires, or why that is not known. Blocks."""
-    cert = presented_certificate(url, tls, verify=verify)
-    return cert if isinstance(cert, str) else cert.valid_until
-
-
 def presented_certificate(url: str, tls: TlsOptions | None, *, verify: bool) -> Cert | str:
     """Return the certificate at a URL, even an untrusted one, or why it is not known. Blocks."""
     if problem := parse_endpoint(url).problem:

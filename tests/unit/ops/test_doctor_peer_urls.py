@@ -6,7 +6,7 @@ from kvorum.ops.cluster_status import MemberView
 from kvorum.ops.doctor import peer_urls
 from kvorum.ops.doctor.findings import Severity
 from kvorum.ops.doctor.peer_urls import PeerSettings, judge
-from kvorum.ops.http_probes import peer_certificate_until
+from kvorum.ops.http_probes import presented_certificate
 
 OK, NOTE, _, WARNING, PROBLEM = Severity
 OLD, NEW, ANY = (f"http://{host}:2380" for host in ("10.0.0.1", "10.0.0.2", "0.0.0.0"))
@@ -46,7 +46,7 @@ def test_peer_url_verdict(case, monkeypatch):
 def test_peer_url_with_a_mistyped_port_is_a_finding(scheme, port):
     url = f"{scheme}://127.0.0.1:{port}"
     member = MemberView(1, "m1", (url,), (DIRECT,), False, DIRECT)
-    certificates = {url: peer_certificate_until(url, None)} if scheme == "https" else {}
+    certificates = {url: presented_certificate(url, None, verify=True)} if scheme == "https" else {}
     settings = PeerSettings((NEW,), (NEW,), is_local=True)
     assert judge(member, settings, {}, certificates, 1).severity is WARNING
 

@@ -345,6 +345,7 @@ def _clocks(evidence: Evidence) -> Findings:
 
 def _certificates(evidence: Evidence) -> Findings:
     yield from evidence.peer_access
+    yield from evidence.member_tls
     for member, probe in _reachable(evidence):
         label = member.label
         if probe is not None and probe.certificate_until is not None:

@@ -14,16 +14,17 @@ from kvorum.client import Client, TlsOptions, describe
 from kvorum.errors import KvorumError, WireError
 from kvorum.ops.cluster_status import ClusterView, MemberView, fetch_cluster_status
 from kvorum.ops.doctor.findings import Finding
+from kvorum.ops.doctor.member_tls import check_member_tls
 from kvorum.ops.doctor.peer_access import check_peer_access
 from kvorum.ops.doctor.peer_urls import check_peer_urls
 from kvorum.ops.doctor.tokens import probe_token
 from kvorum.ops.errors import RefusedError
-from kvorum.ops.http_probes import HttpProbe, peer_certificate_until, probe_member
+from kvorum.ops.http_probes import HttpProbe, presented_certificate, probe_member
 from kvorum.ops.keys.busy import Busiest, find_busiest
 from kvorum.ops.member_reads import read_revision
 from kvorum.ops.unpatched_members import Unpatched, exposed, find_unpatched
 from kvorum.ops.upgrade.process_lookup import find_process
-from kvorum.ops.upgrade.settings import forcing_setting, settings_of
+from kvorum.ops.upgrade.settings import Setting, forcing_setting, settings_of
 from kvorum.ops.verify.comparison import Comparison, compare_members
 
 NOT_REQUESTED = "not requested"
@@ -58,6 +59,7 @@ class Evidence:
     forced: list[str] = field(default_factory=list)
     """The labels of the members that run with `force-new-cluster`."""
     peer_access: list[Finding] = field(default_factory=list)
+    member_tls: list[Finding] = field(default_factory=list)
 
 
 async def collect_evidence(
@@ -87,12 +89,16 @@ async def collect_evidence(
     peer_urls = [
         url for member in reached for url in member.peer_urls if url.startswith("https://")
     ]
-    expiries = await asyncio.gather(
-        *(asyncio.to_thread(peer_certificate_until, url, tls, verify=verify) for url in peer_urls)
+    results = await asyncio.gather(
+        *(asyncio.to_thread(presented_certificate, url, tls, verify=verify) for url in peer_urls)
     )
     pings = [await _ping_s(client, member) for member in reached]
     probes = {member.id: probe for member, probe in zip(reached, plain, strict=True)}
-    certificates = dict(zip(peer_urls, expiries, strict=True))
+    presented = dict(zip(peer_urls, results, strict=True))
+    certificates = {
+        url: cert if isinstance(cert, str) else cert.valid_until for url, cert in presented.items()
+    }
+    settings = {member.id: _settings(view, member, probes[member.id]) for member in reached}
     return Evidence(
         view=view,
         probes=probes,
@@ -106,18 +112,22 @@ async def collect_evidence(
         peer_certificates=certificates,
         unpatched=await exposed(client, view, await find_unpatched(client, view, probes)),
         accepts_token=await probe_token(client, view) if view.leader_id else {},
-        forced=[member.label for member in reached if _is_forced(view, member, probes[member.id])],
+        forced=[one.label for one in reached if _is_forced(probes[one.id], settings[one.id])],
         peer_urls=await check_peer_urls(view, probes, certificates, tls, verify=verify),
         peer_access=await check_peer_access(view, certificates, tls, verify=verify),
+        member_tls=list(check_member_tls(reached, probes, settings, presented)),
     )
 
 
-def _is_forced(view: ClusterView, member: MemberView, probe: HttpProbe) -> bool:
-    """Kvorum tells in a metric. A stock member's variables and file are visible only locally."""
-    settings = settings_of(probe.command_line)
+def _settings(view: ClusterView, member: MemberView, probe: HttpProbe) -> dict[str, Setting]:
+    """Return its flags; its variables and file only if it is local. Kvorum has metrics too."""
     with suppress(KvorumError, OSError):
         if process := find_process(view.id, member.id):
-            settings = settings_of(process.args(), process)
+            return settings_of(process.args(), process)
+    return settings_of(probe.command_line)
+
+
+def _is_forced(probe: HttpProbe, settings: dict[str, Setting]) -> bool:
     return bool(probe.values.get("kvorum_server_force_new_cluster") or forcing_setting(settings))
 
 

@@ -21,7 +21,7 @@ from kvorum.client.calls.endpoint import parse_endpoint
 from kvorum.client.calls.http import http_connection
 from kvorum.client.calls.tls import ClientTls
 from kvorum.logs.logger import NO_LOG
-from kvorum.ops.http_probes import peer_certificate_until, probe_member
+from kvorum.ops.http_probes import presented_certificate, probe_member
 from kvorum.tls.blocking import check_handshake
 from kvorum.tls.contexts import TlsClient
 from kvorum.tls.der import Cert
@@ -206,7 +206,7 @@ def test_blocking_connection_and_probes_send_no_certificate_to_a_rejected_server
         context, address = ClientTls(tls, verify=True).context, ("127.0.0.1", server.port)
         assert not connection.dial(socket.AF_INET, address, context, "localhost", WAIT_S)
         assert "x509: " in probe_member(url, tls).problem
-        assert peer_certificate_until(url, tls) == Cert(case.chain[0]).valid_until
+        assert presented_certificate(url, tls, verify=True).der == case.chain[0]
     assert not server.certificates
 
 
