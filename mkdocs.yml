@@ -75,6 +75,7 @@ nav:
       - upgrading.md
       - monitoring.md
       - troubleshooting.md
+      - leaked-keys.md
       - keys.md
   - Program:
       - guide.md

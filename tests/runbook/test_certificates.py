@@ -1,4 +1,4 @@
-"""The procedures of docs/security.md, with their output."""
+"""The procedures of docs/security.md and docs/leaked-keys.md, with their output."""
 
 from __future__ import annotations
 
@@ -16,6 +16,8 @@ from tests.support.stock import require_stock
 
 READY = "ready to serve client requests"
 TOOLS = ("curl", "openssl")
+REJECTED = 35
+"""The exit code of curl for a failed handshake."""
 
 
 def shell(operator: Operator, script: str, code: int = 0) -> str:
@@ -60,10 +62,56 @@ def test_C1_C2_C4_T8_five_commands_secure_a_cluster(kind: str, operator: Operato
     shell(operator, "kvorum pki issue client laptop")
     laptop = "ETCDCTL_CERT=pki/laptop.crt ETCDCTL_KEY=pki/laptop.key etcdctl put k v"
     assert shell(operator, laptop).endswith("OK\n")
-    operator.open("security.md", "Revoke a certificate")
-    operator.run_rest()
+    shell(operator, "kvorum pki renew pki/laptop.crt")
+    if kind == "kvorum":
+        operator.open("leaked-keys.md", "A client's key")
+        operator.run()
+        operator.run(code=REJECTED)
+    else:  # it rejects the pair with another error
+        shell(operator, "kvorum pki revoke pki/laptop.crt")
     assert "OK" not in shell(operator, f"{laptop} --command-timeout=2s", code=1)
     assert shell(operator, "etcdctl endpoint health").count("is healthy") == 3
+
+
+@pytest.mark.extended
+def test_leaked_keys_of_a_member_and_of_the_ca_are_replaced(operator: Operator) -> None:
+    secure_a_cluster(operator)
+    operator.open("leaked-keys.md", "A member's key")
+    while operator.pending:
+        operator.run(code=REJECTED if "curl" in operator.pending[0].text else 0)
+
+    def keys() -> set[bytes]:
+        return {path.read_bytes() for path in operator.home.glob("pki/*.key")}
+
+    before = keys()
+    operator.open("leaked-keys.md", "The CA's key")
+    while len(operator.pending) > 1:
+        operator.run()
+    operator.run(code=REJECTED)
+    assert not before & keys()
+    assert shell(operator, "etcdctl endpoint health").count("is healthy") == 3
+
+
+@pytest.mark.extended
+def test_kubeadm_member_rejects_a_revoked_pair_once_it_has_the_flags(operator: Operator) -> None:
+    operator.places["/etc/kubernetes"] = f"{operator.root}/etc/kubernetes"
+    for line in shell_blocks("kubernetes.md")[0].splitlines():
+        shell(operator, line)
+    operator.open("leaked-keys.md", "Under kubeadm")
+    while len(operator.pending) > 1:
+        operator.run()
+    pki = "/etc/kubernetes/pki/etcd"
+    flags = [
+        *re.findall(r"- (--\S+crl-file=\S+)", (DOCS / "leaked-keys.md").read_text()),
+        *re.findall(r"- (--\S+-file=\S+)", (DOCS.parent / "deploy/etcd.yaml").read_text()),
+        *(f"--{name}-client-urls=https://10.0.0.1:2379" for name in ("listen", "advertise")),
+        "--listen-peer-urls=https://10.0.0.1:2380",
+    ]
+    operator.start(Command("", "", 0, f"etcd {' '.join(flags)}")).wait_for(READY)
+    operator.run(code=REJECTED)
+    pair = f"--cert={pki}/../apiserver-etcd-client.crt --key={pki}/../apiserver-etcd-client.key"
+    operator.variables["ETCDCTL_ENDPOINTS"] = operator.translate("https://10.0.0.1:2379")
+    shell(operator, f"etcdctl --cacert={pki}/ca.crt {pair} get a")
 
 
 @pytest.mark.extended

@@ -24,6 +24,7 @@ PROCEDURE_PAGES = (
     "deploying.md",
     "disaster-recovery.md",
     "keys.md",
+    "leaked-keys.md",
     "maintenance.md",
     "migrating.md",
     "monitoring.md",
