@@ -119,15 +119,20 @@ class Handler(BaseHTTPRequestHandler):
         matches = filter(None, map(level.match, [*self.server.objects]))
         entry, *rest = sorted({match[0] for match in matches if match[0] > after}) or [""]
         token, is_prefix = entry if rest else "", entry.endswith("/")
+        size = str(len(self.server.objects.get(entry, b"")))
         if self.server.dialect == "gs":
-            row = {"prefixes": [entry]} if is_prefix else {"items": [{"name": entry}]}
+            row = {"prefixes": [entry]} if is_prefix else {"items": [{"name": entry, "size": size}]}
             page = (row if entry else {}) | ({"nextPageToken": token} if token else {})
         elif self.server.dialect == "az":
             name = tag("Name", entry)
             row = (
                 tag("BlobPrefix", name)
                 if is_prefix
-                else tag("Blob", name + tag("Properties", tag("BlobType", "BlockBlob")))
+                else tag(
+                    "Blob",
+                    name
+                    + tag("Properties", tag("BlobType", "BlockBlob") + tag("Content-Length", size)),
+                )
             )
             page = tag(
                 "EnumerationResults",
@@ -140,7 +145,7 @@ class Handler(BaseHTTPRequestHandler):
             row = (
                 tag("CommonPrefixes", tag("Prefix", entry))
                 if is_prefix
-                else tag("Contents", tag("Key", entry))
+                else tag("Contents", tag("Key", entry) + tag("Size", size))
             )
             more = tag("IsTruncated", "true") + tag("NextContinuationToken", token)
             page = tag("ListBucketResult", row * bool(entry) + more * bool(token))

@@ -2,20 +2,26 @@
 
 from __future__ import annotations
 
+import os
 import shlex
 import shutil
 import subprocess
+import sysconfig
 from contextlib import ExitStack, closing
 
 import pytest
 
 from kvorum.datadir.amend import read_revision
+from kvorum.datadir.baseline import read_baseline
+from kvorum.ops.pod import new_cluster, volume
+from kvorum.ops.pod.settings import PodSettings
 from kvorum.proto import rpc_pb2 as rpc
 from tests.runbook.test_restore_revisions import EVERYTHING, back_up, fill
 from tests.support.backups import backup_service, backups_of, keys_in, newest_of
 from tests.support.calls import Calls
 from tests.support.cluster import Cluster, start_cluster, start_member
 from tests.support.commands import output_of
+from tests.support.ops.pod.model import release_in
 from tests.support.ops_cli import FAILED, KVORUM, WRONG_USE, answer_of, kvorum
 from tests.support.params import extended
 from tests.support.waiting import wait_until
@@ -94,6 +100,7 @@ def test_each_source_after_each_event_gives_a_working_cluster(source, event, tmp
     (kept := tmp_path / "kept").mkdir()
     with start_cluster([source if source == "stock3.6" else "kvorum"]) as cluster:
         first = cluster.members[0]
+        output_of(f"--endpoints={first.target}", "defrag")  # it commits the bootstrap
         seen = fill(first, b"saved")
         with ExitStack() as stack:
             if event == "alarm":
@@ -228,3 +235,24 @@ def test_checklist_keeps_the_full_backup_and_fetches_the_newer_segments(tmp_path
 def stopped(member):
     member.terminate()
     return member.data_dir
+
+
+async def test_charts_first_pod_restores_a_file_without_its_alarm(tmp_path, monkeypatch):
+    with start_cluster(["kvorum"]) as cluster:
+        fill(cluster.members[0], b"saved")
+        raise_nospace(cluster)
+        command = ["kvorum", "restore", *save("snapshot", cluster, tmp_path)]
+    monkeypatch.setenv("PATH", f"{sysconfig.get_path('scripts')}:{os.environ['PATH']}")
+    pod = PodSettings(
+        release=release_in("prod"),
+        ordinal=0,
+        directories=volume.Directories(tmp_path / "pod"),
+        recover_command=(),
+        values_hash="values",
+    )
+    await new_cluster.stage_cluster(pod, "1", command, has_predecessor=False)
+    source = read_baseline(tmp_path / "db")
+    staged = read_baseline(volume.database_of(pod.directories.staged))
+    assert source != source.without_alarms()
+    assert staged == source.without_alarms().bumped_to(staged.revision)
+    assert staged.revision > 10**13

@@ -85,6 +85,9 @@ def test_sftp_put_syncs_before_the_rename_and_keeps_one_connection(
     assert digest_of(store, "a/file") == sha256(content).hexdigest()
     store.put("ab/file", tmp_path / "user.pub")
     assert (store.names("a"), store.names("missing")) == (["a/file"], [])
+    assert store.sizes("a") == {"a/file": len(content)}
+    with store.open("a/file") as file:
+        assert file.seek(0, 2) == len(content)
     store.remove("a/file")
     assert store.names() == ["ab"]
     assert (tmp_path / "requests").read_text().count("session opened") == 1

@@ -48,6 +48,8 @@ def test_documented_permissions_suffice(server, path):
     }.items():
         put_bytes(store, name, content)
     assert (store.names(), store.names("a")) == (["a", "owner"], ["a/large", "a/marker"])
+    with store.open("a/large") as file:
+        assert store.sizes("a") == {"a/large": file.seek(0, 2), "a/marker": 0}
     assert store.read_head("owner", 10) == b"me"
     for _ in range(2):
         store.remove("owner")

@@ -52,5 +52,6 @@ def _lineage_lines(lineage: Lineage, *, is_newest: bool) -> Iterator[str]:
         ],
     )
     for backup in lineage.backups:
+        yield from (f"{name} is damaged: it is empty" for name in backup.damaged_files)
         if backup.without_quorum:
             yield f"{backup.directory} was taken without a quorum, and may lack later writes"

@@ -6,6 +6,7 @@ chains, however many backups of `--once` have followed them, and older chains ne
 
 from __future__ import annotations
 
+import os
 from collections.abc import Callable, Iterable, Sequence
 from contextlib import suppress
 from dataclasses import replace
@@ -70,8 +71,9 @@ def _read_unlisted(store: Store, directory: str) -> Backup | None:
     """Return None if it takes a listing to tell what the directory holds."""
     with suppress(StoreError, ValueError):
         backup = read_manifest(store, directory)
-        # Retention must not keep a backup without a snapshot in place of a good one.
-        store.open(f"{directory}/{backup.file}").close()
-        if backup.lineage:  # format 1 has none
+        # Retention must not keep a backup without a whole snapshot in place of a good one.
+        with store.open(f"{directory}/{backup.file}") as file:
+            is_whole = file.seek(0, os.SEEK_END) == backup.size_bytes
+        if is_whole and backup.lineage:  # format 1 has none
             return replace(backup, is_listed=False)
     return None

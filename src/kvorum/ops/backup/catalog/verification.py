@@ -44,7 +44,9 @@ class VerificationResult:
             for backup in catalog.backups
             if backup.stranded
         ]
-        return self.damage + unusable + gaps + ([] if catalog.backups else ["no complete backup"])
+        files = (name for backup in catalog.backups for name in backup.damaged_files)
+        damage = [*self.damage, *(f"{name} is damaged: it is empty" for name in files)]
+        return damage + unusable + gaps + ([] if catalog.backups else ["no complete backup"])
 
 
 def verify_store(

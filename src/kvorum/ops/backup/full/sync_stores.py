@@ -69,6 +69,8 @@ class StoreSync:
         now = retention_time(backups.values(), utc_now())
         lineages = group_lineages(sorted(backups.values(), key=lambda backup: backup.order))
         errors: list[KvorumError] = []
+        for store, catalog in catalogs.items():
+            errors += self._newly_damaged(store, catalog, owners, backups)
         for source, target in permutations(self._stores, 2):
             try:
                 for lineage in lineages:
@@ -83,6 +85,18 @@ class StoreSync:
         if errors:
             raise errors[0]
         self._unsynced.clear()
+
+    def _newly_damaged(
+        self, store: Store, catalog: Catalog, owners: Collection[Owner], intact: Collection[str]
+    ) -> Iterator[CorruptionError]:
+        """Yield an error for each backup that cannot be copied, because its size is wrong."""
+        for entry in catalog.unusable:
+            is_needed = entry.damaged and entry.damaged.owner in owners
+            is_new = (store, entry.directory) not in self._skipped
+            if is_needed and is_new and entry.directory not in intact:
+                self._skipped.add((store, entry.directory))
+                path = f"{store.url}/{entry.directory}"
+                yield CorruptionError(path, None, entry.reason, "delete that directory")
 
     def _candidates(
         self, target: Store, catalog: Catalog, lineage: Lineage, expired: Collection[str]

@@ -19,9 +19,10 @@ BLOCK_BYTES: Final = 4 << 20
 BLOCKS_IN_FLIGHT: Final = 4
 
 
-async def list_level(service: Any, container: str, prefix: str) -> list[str]:
+async def list_level(service: Any, container: str, prefix: str) -> list[tuple[str, int | None]]:
     async with service.get_container_client(container) as client:
-        return [entry.name async for entry in client.walk_blobs(name_starts_with=prefix or None)]
+        entries = client.walk_blobs(name_starts_with=prefix or None)
+        return [(entry.name, entry.get("size")) async for entry in entries]  # a prefix has none
 
 
 async def delete(service: Any, path: str) -> None:

@@ -46,6 +46,10 @@ class Store(Protocol):
         """
         ...
 
+    def sizes(self, directory: str) -> dict[str, int | None]:
+        """Like `names`, with each file's size in bytes; None if the store does not tell."""
+        ...
+
     def put(self, name: str, source: Path) -> None:
         """Store a file atomically and durably."""
         ...
@@ -160,6 +164,9 @@ class DirectoryStore:
     def names(self, directory: str = "") -> list[str]:
         return sorted(name for name in self._list(directory) if not name.endswith(PART))
 
+    def sizes(self, directory: str) -> dict[str, int | None]:
+        return {name: _size_of(f"{self.directory}/{name}") for name in self.names(directory)}
+
     def uploads(self, directories: Iterable[str]) -> list[Upload]:
         uploads = []
         with translate_store_errors(self.url, "list uploads"):
@@ -229,6 +236,13 @@ class DirectoryStore:
                 with suppress(OSError), os.scandir(path.parent) as left:
                     if all(entry.name.endswith(PART) for entry in left):  # stops at the first file
                         shutil.rmtree(path.parent, ignore_errors=True)
+
+
+def _size_of(path: str) -> int | None:
+    try:
+        return os.stat(path).st_size
+    except OSError:  # reading it says why
+        return None
 
 
 def _is_locked(path: Path) -> bool | None:

@@ -26,7 +26,7 @@ from kvorum.proto.kv_pb2 import KeyValue
 from kvorum.proto.rpc_pb2 import StatusResponse
 
 FILE = "full.db.zst"
-DIGEST = sha256().hexdigest()
+DIGEST = sha256(b"x").hexdigest()
 """Every snapshot and segment is an empty file."""
 UNCERTAINTY_MAX = 9
 
@@ -137,14 +137,14 @@ class StoreWriter:
             revision=cluster.revision,
             compact_revision=cluster.compacted,
             time_ms=self.now_ms,
-            size_bytes=cluster.size_bytes,
+            size_bytes=1,
             without_quorum=without_quorum,
         )
         owners = {one.owner for one in catalog.backups}
         placement = Placement(catalog.backups, owners, position, reason, watched)
         backup, _ = placement.place(backup, cluster)
         (self.directory / backup.directory).mkdir()
-        (self.directory / backup.directory / FILE).touch()
+        (self.directory / backup.directory / FILE).write_bytes(b"x")
         (self.directory / backup.directory / "manifest.json").write_bytes(backup.manifest())
         return backup
 
@@ -167,4 +167,4 @@ class StoreWriter:
         )
 
     def append(self, backup: Backup, segment: Segment) -> None:
-        (self.directory / backup.directory / layout.segment_name(segment, ".zst")).touch()
+        (self.directory / backup.directory / layout.segment_name(segment, ".zst")).write_bytes(b"x")

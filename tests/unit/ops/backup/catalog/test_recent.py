@@ -2,12 +2,14 @@
 
 import pytest
 
+from kvorum.cli.kvorum.backup_listing import catalog_text
 from kvorum.errors import ConfigError
 from kvorum.ops.backup.catalog import recent
 from kvorum.ops.backup.catalog.layout import EPOCH, read_catalog, read_summaries
 from kvorum.ops.backup.catalog.listing import catalog_document
 from kvorum.ops.backup.full.retention import Retention, remove_expired
 from kvorum.ops.backup.stores.store import DirectoryStore
+from kvorum.ops.errors import OperationError
 from kvorum.ops.recovery.point_in_time import RestoreTarget, choose_backups, find_backups
 from tests.support.ops.backup.large_store import BEGIN_MS, fill_store
 
@@ -32,12 +34,29 @@ def test_restore_lists_only_the_chains_near_its_target(store):
         find_backups(store, RestoreTarget(revision=99))
 
 
-def test_retention_removes_unlisted_chains_and_counts_no_broken_backup(store, tmp_path):
+@pytest.mark.parametrize("content", [None, b"", b"longer"])
+def test_retention_removes_unlisted_chains_and_counts_no_broken_backup(store, tmp_path, content):
     names = store.names()
     (tmp_path / names[7] / "full.db.zst").unlink()
+    if content is not None:
+        (tmp_path / names[7] / "full.db.zst").write_bytes(content)
     for segment in (tmp_path / names[-1]).glob("*.changes.zst"):  # as after --once
         segment.unlink()
     catalog = recent.read_recent(store)
     assert sorted(catalog.files) == [names[7], *names[-3:]]
     assert remove_expired(store, Retention(keep=5), catalog.backups[-1], (), EPOCH) == names[:6]
     assert store.names() == names[6:]
+
+
+@pytest.mark.parametrize(("pattern", "intact"), [("*/full.db.zst", 34), ("*/*.changes.zst", 36)])
+def test_empty_file_is_listed_as_damaged_and_stops_a_restore(store, tmp_path, pattern, intact):
+    (file := max(tmp_path.glob(pattern))).unlink()  # it is a link to the others
+    file.touch()
+    assert f"{file.name} is damaged" in catalog_text(read_summaries(store))
+    with pytest.raises(OperationError, match=rf"is damaged.*--to-revision={intact}$"):
+        find_backups(store, RestoreTarget())
+    with pytest.raises(ConfigError, match="does not have revision 37"):
+        find_backups(store, RestoreTarget(revision=37))
+    with pytest.raises(ConfigError, match="does not record the state"):
+        find_backups(store, RestoreTarget(time_ms=BEGIN_MS + 37_000))
+    assert find_backups(store, RestoreTarget(revision=intact))[1]

@@ -98,7 +98,7 @@ def test_keep_and_thin_retain_their_union() -> None:
 def stored(
     store: Path, name: str, lineage: str = "a", cluster: str = "1", reach: int = 0
 ) -> Backup:
-    digest = sha256(b"").hexdigest()
+    digest = sha256(b"x").hexdigest()
     backup = Backup(
         directory=name,
         file="full.db.zst",
@@ -107,14 +107,14 @@ def stored(
         revision=int(name[:6]),
         compact_revision=-1,
         time_ms=0,
-        size_bytes=0,
+        size_bytes=1,
         sha256=digest,
         hash_kv=0,
         format=2,
         lineage=lineage,
     )
     (store / name).mkdir(exist_ok=True)
-    (store / name / backup.file).touch()
+    (store / name / backup.file).write_bytes(b"x")
     (store / name / MANIFEST).write_bytes(backup.manifest())
     if reach:
         segment = Segment(
@@ -126,7 +126,7 @@ def stored(
             sha256=digest[:32],
             predecessor=digest[:12],
         )
-        (store / name / segment_name(segment, ".zst")).touch()
+        (store / name / segment_name(segment, ".zst")).write_bytes(b"x")
     return backup
 
 
@@ -144,7 +144,7 @@ def test_retention_keeps_each_lineage_and_what_is_in_use(tmp_path: Path) -> None
 
 def test_retention_stops_when_the_last_backup_of_a_lineage_is_damaged(tmp_path: Path) -> None:
     good, damaged = (stored(tmp_path, directory(number, HOUR), "old") for number in (1, 2))
-    (tmp_path / damaged.directory / damaged.file).write_bytes(b"x")
+    (tmp_path / damaged.directory / damaged.file).write_bytes(b"y")
     newest = stored(tmp_path, directory(3, HOUR))
     with pytest.raises(CorruptionError):
         remove_expired(DirectoryStore(tmp_path), Retention(keep=1), newest, (), NOW)

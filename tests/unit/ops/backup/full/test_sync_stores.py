@@ -92,7 +92,7 @@ def test_sync_replaces_a_snapshot_that_was_never_read_back(tmp_path: Path) -> No
     (tmp_path / "b" / name / MANIFEST).unlink()
     (tmp_path / "b" / name / backup.file).write_bytes(b"corrupt")
     sync_of(stores, Retention(), tmp_path, [], False).run({OWNERS[0]})
-    assert (tmp_path / "b" / name / backup.file).read_bytes() == b""
+    assert (tmp_path / "b" / name / backup.file).read_bytes() == b"x"
     assert content(stores[1]) == content(stores[0])
 
 
