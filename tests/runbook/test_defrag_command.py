@@ -5,14 +5,18 @@ Promise T7: docs/facts/promises.md, "Programs".
 
 from __future__ import annotations
 
+import asyncio
 import re
+import shutil
 import signal
 import subprocess
 from collections.abc import Sequence
+from types import SimpleNamespace
 
 import grpc
 import pytest
 
+from kvorum.cli.kvorum.program import run
 from kvorum.client import Client
 from kvorum.errors import CompactedError
 from kvorum.proto.rpc_pb2 import CORRUPT, AlarmRequest, DeleteRangeRequest, MemberAddRequest
@@ -261,3 +265,23 @@ def test_interrupted_defrag_says_how_to_resume() -> None:
         assert done.returncode == -signal.SIGINT
         assert done.stderr.endswith("until you run the same command again\n")
         assert kvorum(*words).returncode == DONE
+
+
+@pytest.mark.extended
+def test_loss_of_all_data_during_the_pause_is_found(tmp_path, monkeypatch, capfd) -> None:
+    def lose_everything():
+        for index, member in enumerate(cluster.members):
+            cluster.kill(index)
+            shutil.rmtree(member.data_dir)
+        cluster.start()
+        cluster.wait_healthy()
+
+    pause = SimpleNamespace(sleep=lambda _: asyncio.to_thread(lose_everything))
+    monkeypatch.setattr("kvorum.ops.defrag.asyncio", pause)
+    monkeypatch.setenv("XDG_STATE_HOME", str(tmp_path))
+    with start_cluster() as cluster:
+        write_old_revisions(cluster)
+        at = f"--endpoints={cluster.endpoints[0]}"
+        assert run(["defrag", at, "--cluster", "--wait-between-defrags=1s"]) == FAILED
+    told = capfd.readouterr().err
+    assert ("data is lost" in told, told.count("defragmenting")) == (True, 1), told

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import math
 from collections.abc import Sequence
+from typing import Final
 
 from kvorum.ops.cluster_status import ClusterView, MemberView
 from kvorum.ops.http_probes import HttpProbe
@@ -11,6 +12,9 @@ from kvorum.ops.invocation import Invocation
 from kvorum.proto.alarms import QUOTA_BYTES_DEFAULT
 from kvorum.proto.rpc_pb2 import NOSPACE, StatusResponse
 from kvorum.rules.defrag import Sizes
+
+ROOMY_USAGE: Final = 0.65
+"""Below the usage at which the generated job defragments."""
 
 
 def reported_quota(status: StatusResponse, probe: HttpProbe | None) -> int:
@@ -23,6 +27,11 @@ def sizes_of(status: StatusResponse, quota_bytes: int) -> Sizes:
     """Return a member's sizes. For an unknown quota, they have the default."""
     quota = math.inf if quota_bytes < 0 else quota_bytes or QUOTA_BYTES_DEFAULT
     return Sizes(size=status.dbSize, in_use=status.dbSizeInUse, quota=quota)
+
+
+def quota_flag(size_bytes: int) -> str:
+    """Return the flag with which a database of this size has room to grow."""
+    return f"--quota-backend-bytes={round(size_bytes / ROOMY_USAGE)}"
 
 
 async def read_quota(invocation: Invocation, member: MemberView) -> int:

@@ -15,6 +15,7 @@ from kvorum.cli.shared.pflag import STRING
 from kvorum.ops.implementation import KVORUM, NAMES
 from kvorum.ops.unpatched_members import RBAC
 from kvorum.ops.upgrade.migration import Migration
+from kvorum.ops.upgrade.stock_size import QUOTA
 
 
 @command(
@@ -49,7 +50,7 @@ see to a member that the interrupted run has left down.
 )
 @connection_flags
 @dry_run_flag
-@skip_check_flag(*rolling.CHECKS, RBAC)
+@skip_check_flag(*rolling.CHECKS, QUOTA, RBAC)
 @flag("to", STRING, KVORUM, "the implementation to migrate to: kvorum, etcd", choices=tuple(NAMES))
 @rolling.rolling_flags
 def migrate(call: Context) -> None:
