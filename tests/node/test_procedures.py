@@ -37,6 +37,7 @@ kubernetesVersion: $(kubeadm version --output=short)
 encryptionAlgorithm: ECDSA-P256
 proxy: {disabled: true}
 """
+SYSTEM = "--namespace=kube-system"
 AGREES = r"kubeadm-config .* OK"
 YES = {r"\[y/N\]: $": lambda _: "y"}
 ASSIGNMENT = re.compile(r"export |\w+=")
@@ -44,7 +45,7 @@ CRICTL_WARNING = re.compile(r"^\S*WARN\S*\[\d+\] .*\n", re.MULTILINE)
 """The page says to ignore these."""
 DIAGNOSIS = """
 crictl ps --all; journalctl --unit=kubelet --lines=30 --no-pager --output=cat
-tail --lines=20 /var/log/pods/kube-system_{etcd,kvorum,first}*/*/*.log
+tail --lines=20 /var/log/pods/kube-system_{etcd,kvorum,defrag}*/*/*.log
 """
 
 
@@ -59,10 +60,10 @@ class Node(Guest):
         self.outputs: dict[Step, str] = {}
         """They are compared at the end: a run takes too long to stop at the first difference."""
 
-    def follow(self, step: Step, answers: Answers | None = None) -> None:
+    def follow(self, step: Step, answers: Answers | None = None, flags: str = "") -> None:
         """Run a command of the page, with the variables that its section has set by then."""
         earlier = [one.command for one in STEPS[: STEPS.index(step)] if one.heading == step.heading]
-        script = "\n".join([*filter(ASSIGNMENT.match, earlier), step.command])
+        script = "\n".join([*filter(ASSIGNMENT.match, earlier), step.command + flags])
         self.outputs[step] = CRICTL_WARNING.sub("", self.run(script, answers))
 
     def kubectl(self, words: str) -> str:
@@ -161,27 +162,35 @@ def migrate_in_six_commands(node):
     assert re.search(AGREES, node.run("kvorum doctor"))
 
 
-def run_the_cronjobs(node):
+def start_backups_and_defragment(node):
     for step in commands("Schedule backups and defragmentation"):
         node.follow(step)
-    node.kubectl("create configmap scheduled")
-    system = "--namespace=kube-system"
-    node.kubectl(f"{system} create job defrag --from=cronjob/kvorum-defrag")
-    node.kubectl(f"{system} wait job/defrag --for=condition=complete --timeout=5m")
-
-    def set_backup(**spec):
-        node.kubectl(f"{system} patch cronjob/kvorum-backup --patch='{json.dumps({'spec': spec})}'")
-
-    set_backup(schedule="* * * * *")
-    node.wait_for(f"{KUBECTL} {system} get jobs | grep 'kvorum-backup-.* Complete'")
-    set_backup(suspend=True)
+    node.kubectl(f"{SYSTEM} create job defrag --from=cronjob/kvorum-defrag")
+    node.kubectl(f"{SYSTEM} wait job/defrag --for=condition=complete --timeout=5m")
 
 
-def restore_the_scheduled_backup(node):
-    before = node.objects()
-    assert "scheduled" in before
+def wait_stored(node, name):
+    """Create a ConfigMap, and return its revision once the store can restore that."""
+    field = "--output=jsonpath={.metadata.resourceVersion}"
+    revision = int(node.kubectl(f"create configmap {name} {field}"))
+    flags = f"--store=s3://backups/etcd --to-revision={revision} --save-snapshot=none --dry-run"
+    node.wait_for(f"env $(cat s3.env) kvorum restore {flags}")
+    return revision
+
+
+def replace_the_backups_certificate(node):
+    file = "/etc/kubernetes/pki/apiserver-etcd-client.crt"
+    node.run(f"cp {file} {file}.new && mv {file}.new {file}")
+    pods = f"{SYSTEM} get pods --selector=app.kubernetes.io/name=kvorum-backup"
+    field = "--output=jsonpath='{.items[0].status.containerStatuses[0].restartCount}'"
+    node.wait_for(f'[ "$({KUBECTL} {pods} {field})" -ge 1 ]')
+
+
+def restore_to_a_revision(node):
+    revision, before = wait_stored(node, "kept"), node.objects()
+    assert "kept" in before
     node.kubectl("delete secret password")
-    node.kubectl("create configmap later")
+    wait_stored(node, "later")
     restore, *rest = commands("Restore a backup")
     titles = {title.start(): title[1] for title in re.finditer(r"\*\*(\d)/7\.", PAGE)}
     steps: dict[str, list[Step]] = {}
@@ -194,10 +203,13 @@ def restore_the_scheduled_backup(node):
             node.follow(step)
         return ""
 
-    node.follow(restore, {r"(\d)/7 .*\n\s+Press Enter.*\n": do_step})
+    prompts = {r"(\d)/7 .*\n\s+Press Enter.*\n": do_step}
+    node.follow(restore, prompts, f" --to-revision={revision}")
     assert not steps
     assert node.objects() == before
     node.assert_controllers_work(2)
+    wait_stored(node, "restored")  # the service has outlasted the API server and the member
+    node.kubectl(f"{SYSTEM} scale deployment/kvorum-backup --replicas=0")  # it would slow the rest
 
 
 def upgrade_with_kubeadm(node):
@@ -237,8 +249,9 @@ def test_from_stock_to_kvorum_and_back(tmp_path):
         try:
             init_on_stock(node)
             migrate_in_six_commands(node)
-            run_the_cronjobs(node)
-            restore_the_scheduled_backup(node)
+            start_backups_and_defragment(node)
+            replace_the_backups_certificate(node)
+            restore_to_a_revision(node)
             upgrade_with_kubeadm(node)
             let_stock_take_a_turn(node)
             migrate_back(node)

@@ -165,7 +165,7 @@ class ImageNode(Node):
         return None
 
 
-def test_kubeadm_pod_and_cronjobs_run_as_pid_1_under_an_api_server(image, tmp_path):
+def test_kubeadm_pod_and_workloads_run_as_pid_1_under_an_api_server(image, tmp_path):
     require_kubernetes()
     with (
         closing(Network(1)) as network,
@@ -182,10 +182,14 @@ def test_kubeadm_pod_and_cronjobs_run_as_pid_1_under_an_api_server(image, tmp_pa
         for name, text in jobs.items():
             for document in yaml.safe_load_all(text):
                 node.kubectl("create", "-f-", document=document).check_returncode()
-            stored = json.loads(node.kubectl("get", "cronjob", name, "-ojson").stdout)
-            job = node.run_pod(stored["spec"]["jobTemplate"]["spec"]["template"]["spec"], name)
-            assert job.wait() == 0, job.log.read_text()
-            if name == "kvorum-backup":
+            spec = json.loads(node.kubectl("get", document["kind"], name, "-ojson").stdout)["spec"]
+            spec = spec["jobTemplate"]["spec"] if "jobTemplate" in spec else spec
+            job = node.run_pod(spec["template"]["spec"], name)
+            if name == "kvorum-defrag":
+                assert job.wait() == 0, job.log.read_text()
+            else:
+                wait_for_kubernetes(lambda log=job.log: "stored " in log.read_text(), "no backup")
+                assert job.stop() == 0, job.log.read_text()
                 (store,) = node.root.glob("**/kvorum-backup/")
                 listed = image.run(
                     ["kvorum", "backup", "--verify", "--store=/store"],

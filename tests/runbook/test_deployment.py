@@ -88,7 +88,7 @@ def test_deployment_page_commands_succeed_under_systemd(operator: Operator, tmp_
     with start_machine(tmp_path / "log") as machine:
         operator.open("deploying.md", "systemd")
         run_section(operator, machine)
-        operator.open("deploying.md", "Static Pod and CronJobs")
+        operator.open("deploying.md", "Static Pod, backup service and CronJob")
         run_section(operator, machine)
         operator.open("monitoring.md", "Alerts and dashboard")
         run_section(operator, machine)

@@ -145,9 +145,9 @@ def test_quickstart_and_console_pages(operator: Operator, shell_path: str) -> No
     operator.finish(console)
 
 
-def command_of_job(name: str, places: dict[str, str]) -> list[str]:
-    """What a CronJob of `deploy/` gives to `kvorum`, with other places."""
-    text = (DOCS.parent / "deploy" / f"kvorum-{name}.yaml").read_text()
+def command_of_job(places: dict[str, str]) -> list[str]:
+    """What the CronJob of `deploy/` gives to `kvorum`, with other places."""
+    text = (DOCS.parent / "deploy" / "kvorum-defrag.yaml").read_text()
     for place, here in places.items():
         text = text.replace(place, here)
     pod = yaml.safe_load(text)["spec"]["jobTemplate"]["spec"]["template"]["spec"]
@@ -157,7 +157,7 @@ def command_of_job(name: str, places: dict[str, str]) -> list[str]:
 
 
 @pytest.mark.parametrize("kind", ["kvorum", extended("stock")])
-def test_cron_jobs_work_with_mutual_tls(kind: str, tmp_path: Path) -> None:
+def test_cron_job_works_with_mutual_tls(kind: str, tmp_path: Path) -> None:
     certificates = Certificates(tmp_path)
     server_cert, client_cert = certificates.server, certificates.client
     port = free_port()
@@ -172,15 +172,13 @@ def test_cron_jobs_work_with_mutual_tls(kind: str, tmp_path: Path) -> None:
         "/etc/kubernetes/pki/etcd/ca.crt": str(certificates.ca),
         "/etc/kubernetes/pki/apiserver-etcd-client.crt": str(client_cert.cert),
         "/etc/kubernetes/pki/apiserver-etcd-client.key": str(client_cert.key),
-        "s3://backups/etcd": str(tmp_path),
     }
-    defrag, backup = (command_of_job(name, places) for name in ("defrag", "backup"))
+    defrag = command_of_job(places)
     with start_server(kind, client_port=port, extra_flags=secured, wait=False) as server:
         server.wait_log("ready to serve client requests")
         (told,) = answer_of(*defrag)["members"]
         assert (told["outcome"], told["reason"]) == ("skipped", "the rule does not match")
         (told,) = answer_of(*defrag, "--defrag-rule=dbSize > 0")["members"]
         assert told["outcome"] == "done"
-        assert (tmp_path / answer_of(*backup)["name"] / "manifest.json").exists()
         report = answer_of("doctor", *defrag[1:5])
         assert {one["subject"] for one in report["findings"]} >= {"certificates", "clock", "disk"}

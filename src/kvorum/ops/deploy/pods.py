@@ -1,4 +1,4 @@
-"""Building blocks of Kubernetes manifests: YAML output, hostPath volumes and CronJobs."""
+"""Building blocks of Kubernetes manifests: YAML output, hostPath volumes and workloads."""
 
 from __future__ import annotations
 
@@ -17,6 +17,12 @@ JOB_DEADLINE_S = 3 * 3600
 """No job starts while the previous one runs, so a hung one must be terminated."""
 SCRATCH = "/tmp"
 NAME_LENGTH_MAX = 253
+STOP_S = 120
+"""The backup service stores its last changes at SIGTERM."""
+
+_LIST_MOUNTS = "cut -d ' ' -f 4,5 /proc/self/mountinfo"
+"""The source and the mount point of each."""
+_FIRST_MOUNTS = f"{SCRATCH}/kvorum-mounts"
 
 _NODE_NAME = re.compile(r"[a-z0-9]+((-+|\.)[a-z0-9]+)*")
 _NO_STRING_IN_GO = re.compile(
@@ -90,16 +96,17 @@ class CronJob:
     """In Kubernetes' cron dialect and the controller manager's time zone, usually UTC."""
     image: str
     args: Sequence[str]
-    node: str = ""
-    """The name of the only node that may run it; empty for any of the control plane."""
-    state_dir: str = ""
+    state_dir: str
     """The directory on the node for the command's journal."""
 
     def text(self) -> str:
+        state = [HostPath("state", self.state_dir)]
+        env = [{"name": "XDG_STATE_HOME", "value": self.state_dir}]
+        pod = _control_plane_pod(self.name, self.image, self.args, state, {"env": env})
         job = {
-            "backoffLimit": 0 if self.state_dir else 1,  # a retry on another node has no journal
+            "backoffLimit": 0,  # a retry on another node has no journal
             "activeDeadlineSeconds": JOB_DEADLINE_S,
-            "template": {"spec": self._pod()},
+            "template": {"spec": {"restartPolicy": "Never", **pod}},
         }
         spec: Document = {
             "schedule": self.schedule,
@@ -111,33 +118,86 @@ class CronJob:
             {"apiVersion": "batch/v1", "kind": "CronJob", "metadata": metadata, "spec": spec}
         )
 
-    def _pod(self) -> Document:
-        paths = host_paths(self.args, [HostPath("state", self.state_dir)] if self.state_dir else [])
-        mounts, volumes = [path.mount() for path in paths], [path.volume() for path in paths]
-        if all(path.path != SCRATCH for path in paths):
-            mounts.insert(0, {"name": "scratch", "mountPath": SCRATCH})
-            volumes.insert(0, {"name": "scratch", "emptyDir": {}})
+
+@dataclass(frozen=True, kw_only=True)
+class Deployment:
+    """One Pod on a control plane node, next to its member. It needs no API server to keep running.
+
+    kubeadm keeps the CAs' keys beside the client's files, so only single files are mounted. Such a
+    mount keeps the old file if that is moved away or replaced on the node, which changes its path
+    in the mount table. The liveness probe then fails, and the next container gets the new file.
+    """
+
+    name: str
+    image: str
+    args: Sequence[str]
+    status_port: int
+    node: str = ""
+    """The name of the only node that may run it; empty for any of the control plane."""
+
+    def text(self) -> str:
+        start = f'{_LIST_MOUNTS} | sha256sum > {_FIRST_MOUNTS} && exec "$0" "$@"'
         container: Document = {
-            "name": self.name,
-            "image": self.image,
-            "imagePullPolicy": "IfNotPresent",
-            "command": container_command(self.args),
-            "volumeMounts": mounts,
+            "command": ["sh", "-c", start, *container_command(self.args)],
+            "ports": [{"name": "metrics", "containerPort": self.status_port}],
+            "readinessProbe": {
+                "httpGet": {"path": "/health", "port": "metrics"},
+                "timeoutSeconds": 5,
+            },
+            # Not /health: a restart during an outage would drop the changes that wait for a store.
+            "livenessProbe": {
+                "exec": {"command": ["sh", "-c", f"{_LIST_MOUNTS} | sha256sum -c {_FIRST_MOUNTS}"]},
+                "periodSeconds": 30,
+                "timeoutSeconds": 10,
+                "failureThreshold": 4,  # time to write all files of a renewal
+            },
         }
-        if self.state_dir:
-            container["env"] = [{"name": "XDG_STATE_HOME", "value": self.state_dir}]
-        if has_remote_store(self.args) or "user" in flags_of(self.args):  # their credentials
-            container["envFrom"] = [{"secretRef": {"name": self.name, "optional": True}}]
-        return {
-            "restartPolicy": "Never",
-            "hostNetwork": True,  # the member listens on the node's own 127.0.0.1
-            "dnsPolicy": "ClusterFirstWithHostNet",  # a store may be a Service of the cluster
-            "nodeSelector": {CONTROL_PLANE: ""},
+        pod = {
+            "automountServiceAccountToken": False,
+            "terminationGracePeriodSeconds": STOP_S,
             **({"affinity": _affinity_to(self.node)} if self.node else {}),
-            "tolerations": [{"key": CONTROL_PLANE, "operator": "Exists"}],
-            "containers": [container],
-            "volumes": volumes,
+            **_control_plane_pod(self.name, self.image, self.args, [], container),
         }
+        label = "app.kubernetes.io/name"
+        spec = {
+            "replicas": 1,
+            "strategy": {"type": "Recreate"},  # a store has one writer
+            "selector": {"matchLabels": {label: self.name}},
+            "template": {"metadata": {"labels": {label: self.name}}, "spec": pod},
+        }
+        metadata = {"name": self.name, "namespace": NAMESPACE}
+        return as_yaml(
+            {"apiVersion": "apps/v1", "kind": "Deployment", "metadata": metadata, "spec": spec}
+        )
+
+
+def _control_plane_pod(
+    name: str, image: str, args: Sequence[str], given: Sequence[HostPath], fields: Document
+) -> Document:
+    """Return the spec of a Pod that runs `args`. `fields` go into its container."""
+    paths = host_paths(args, given)
+    mounts, volumes = [path.mount() for path in paths], [path.volume() for path in paths]
+    if all(path.path != SCRATCH for path in paths):
+        mounts.insert(0, {"name": "scratch", "mountPath": SCRATCH})
+        volumes.insert(0, {"name": "scratch", "emptyDir": {}})
+    container: Document = {
+        "name": name,
+        "image": image,
+        "imagePullPolicy": "IfNotPresent",
+        "command": container_command(args),
+        "volumeMounts": mounts,
+        **fields,
+    }
+    if has_remote_store(args) or "user" in flags_of(args):  # their credentials
+        container["envFrom"] = [{"secretRef": {"name": name, "optional": True}}]
+    return {
+        "hostNetwork": True,  # the member listens on the node's own 127.0.0.1
+        "dnsPolicy": "ClusterFirstWithHostNet",  # a store may be a Service of the cluster
+        "nodeSelector": {CONTROL_PLANE: ""},
+        "tolerations": [{"key": CONTROL_PLANE, "operator": "Exists"}],
+        "containers": [container],
+        "volumes": volumes,
+    }
 
 
 def _affinity_to(node: str) -> Document:

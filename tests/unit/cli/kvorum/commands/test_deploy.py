@@ -155,10 +155,10 @@ def test_containerfile_sources_build_a_wheel(
     assert "kvorum/ops/deploy/alerts.yaml" in names
 
 
-def test_cron_job_mounts_only_needed_files(capfd: pytest.CaptureFixture[str]) -> None:
+def test_backup_service_mounts_only_needed_files(capfd: pytest.CaptureFixture[str]) -> None:
     def paths(*words: str) -> list[str]:
         job = yaml.safe_load(printed(capfd, "kvorum-backup.yaml", *words))
-        pod = job["spec"]["jobTemplate"]["spec"]["template"]["spec"]
+        pod = job["spec"]["template"]["spec"]
         return [one["hostPath"]["path"] for one in pod["volumes"] if "hostPath" in one]
 
     pki = "/etc/kubernetes/pki"
@@ -182,14 +182,14 @@ def test_cron_job_mounts_only_needed_files(capfd: pytest.CaptureFixture[str]) ->
     ],
     ids=str,
 )
-def test_cron_job_keeps_backups_in_one_place_or_is_refused(
+def test_backup_service_keeps_backups_in_one_place_or_is_refused(
     words: tuple[str, ...], is_refused: bool, capfd: pytest.CaptureFixture[str]
 ) -> None:
     if is_refused:
         assert "--node=NAME" in refused(capfd, 2, "kvorum-backup.yaml", *words)
         return
     text = printed(capfd, "kvorum-backup.yaml", *words)
-    pod = yaml.safe_load(text)["spec"]["jobTemplate"]["spec"]["template"]["spec"]
+    pod = yaml.safe_load(text)["spec"]["template"]["spec"]
     field = {"key": "metadata.name", "operator": "In", "values": ["10"]}
     assert (str(field) in str(pod.get("affinity"))) == ("--node=10" in words)
 
@@ -234,7 +234,12 @@ def test_output_file_is_overwritten_only_on_request(
         (["etcd.yaml", "--", "--election-timeout=5"], "election-timeout"),
         (["kvorum-backup.yaml", "--", "--kep=3"], "unknown flag: --kep"),
         (["alerts.yaml", "--file=/no/such/file"], "no such directory: /no/such"),
-        (["kvorum-backup.yaml", "--schedule=0 0 L * *"], "Kubernetes does not support 'L'"),
+        (["kvorum-defrag.yaml", "--schedule=0 0 L * *"], "Kubernetes does not support 'L'"),
+        (["kvorum-backup.yaml", "--node=n", "--", "--once"], "takes no --once"),
+        (
+            ["kvorum-backup.yaml", "--node=n", "--", "--listen-status-url=http://a:b"],
+            "needs a port",
+        ),
         (["kvorum-backup.yaml", "--store=backups"], "--store needs an absolute path"),
         (["etcd.service", "--", "--wal-dir", "wal"], "--wal-dir needs an absolute path"),
         (["etcd.service", "--data-dir=/var/lib/a:b"], "cannot name the path"),

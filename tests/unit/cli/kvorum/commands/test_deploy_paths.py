@@ -26,7 +26,8 @@ def random_name(rng: random.Random) -> str:
 
 def pod_of(text: str) -> Any:
     spec = yaml.safe_load(text)["spec"]
-    return spec["jobTemplate"]["spec"]["template"]["spec"] if "jobTemplate" in spec else spec
+    spec = spec["jobTemplate"]["spec"] if "jobTemplate" in spec else spec
+    return spec["template"]["spec"] if "template" in spec else spec
 
 
 def mounts_of(pod: Any) -> set[str]:
@@ -119,14 +120,15 @@ def test_pod_with_tls_takes_flags(capfd: pytest.CaptureFixture[str]) -> None:
     assert mounts_of(pod) == {"/var/lib/etcd", "/etc/kubernetes/pki/etcd"}
 
 
-def test_cron_job_cannot_hang_for_ever_and_reaches_a_remote_second_store(
-    capfd: pytest.CaptureFixture[str],
-) -> None:
-    words = ["--schedule=30 3 * * 7", "--node=n", "--", "--secondary-store=s3://backups/etcd"]
-    text = printed(capfd, "kvorum-backup.yaml", *words)
-    spec, pod = yaml.safe_load(text)["spec"], pod_of(text)
+def test_cron_job_cannot_hang_for_ever(capfd: pytest.CaptureFixture[str]) -> None:
+    spec = yaml.safe_load(printed(capfd, "kvorum-defrag.yaml", "--schedule=30 3 * * 7"))["spec"]
     assert spec["schedule"] == "30 3 * * 0"
     assert spec["jobTemplate"]["spec"]["activeDeadlineSeconds"] < 6 * 3600
+
+
+def test_backup_service_reaches_a_remote_second_store(capfd: pytest.CaptureFixture[str]) -> None:
+    words = ["--node=n", "--", "--secondary-store=s3://backups/etcd"]
+    pod = pod_of(printed(capfd, "kvorum-backup.yaml", *words))
     assert pod["dnsPolicy"] == "ClusterFirstWithHostNet"
     assert pod["containers"][0]["envFrom"][0]["secretRef"]["name"] == "kvorum-backup"
 
