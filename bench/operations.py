@@ -50,7 +50,7 @@ COMMANDS = (
     "keys tree /pods/000",
     "keys diff /pods/000 --from-revision={revision}",
     "keys rollback /pods/000 --to-revision={revision} --dry-run",
-    "keys rollback /pods/000 --from-copy={endpoint} --to-revision={revision}",
+    "keys rollback /pods/000 --no-delete --to-revision={revision}",
     "console",
     "migrate --dry-run",
     "migrate",
@@ -186,9 +186,7 @@ def measure_commands(cluster: Cluster, only: str) -> None:
         with measuring(cluster, idle_mib) as cost:
             end = run(
                 cluster,
-                line.format(
-                    revision=status.header.revision, peer=peer, endpoint=cluster.endpoints[1]
-                ),
+                line.format(revision=status.header.revision, peer=peer),
             )
         figures = f"{cost.added_mb:8.0f} {1000 * cost.slowest_put_s:15.0f} {cost.took_s:7.1f}"
         print(f"{line:56.56} {figures}  {end}", flush=True)

@@ -145,12 +145,10 @@ def test_undo_names_the_user_without_the_password_and_takes_a_key_with_nul(site:
     site.etcd.delete("/team/a/nul\0key")
 
 
-def test_undo_has_batches_only_above_what_one_transaction_guards(site: Site) -> None:
-    for count in (128, 129):
-        values = {b"/undone/%d" % number: b"v" for number in range(count)}
-        put_all(site, values)
-        [command] = delete_and_undo(site.root, prefix="/undone/")
-        assert ("--in-batches" in command) == (count == 129)
+def test_undo_restores_more_keys_than_a_transaction_has_operations(site: Site) -> None:
+    values = {b"/undone/%d" % number: b"v" for number in range(129)}
+    put_all(site, values)
+    [command] = delete_and_undo(site.root, prefix="/undone/")
     run_commands(command)
     assert site.etcd.get_prefix("/undone/") == values
     site.etcd.delete_prefix("/undone/")

@@ -21,8 +21,7 @@ TOOLS = ("age", "age-keygen", "curl", "zstd")
 
 @pytest.mark.skipif(not all(map(shutil.which, TOOLS)), reason=f"one of {TOOLS} is missing")
 def test_backup_and_recovery_pages(operator: Operator) -> None:
-    for port in (2390, 12379, 12380):
-        operator.places[f"127.0.0.1:{port}"] = f"127.0.0.1:{free_port()}"
+    operator.places["127.0.0.1:2390"] = f"127.0.0.1:{free_port()}"
     operator.start_cluster()
     operator.put("/config/app", "first")
     operator.open("backups.md", "Full backup")
@@ -87,12 +86,8 @@ def restore_to(time: str, operator: Operator) -> None:
     operator.run()
     operator.places[re.search(r"--to-time=(\S+)", operator.pending[0].text)[1]] = time
     operator.run()
-    member = operator.begin()
-    member.wait_for("ready to serve client requests")
+    operator.run()
     assert operator.run() == "/config/app\nsecond\n"
-    operator.run_rest()
-    member.process.terminate()
-    operator.finish(member, code=143)
 
 
 def rehearse(operator: Operator) -> None:

@@ -15,7 +15,7 @@ import pytest
 from kvorum.proto.rpc_pb2 import DeleteRangeRequest, LeaseGrantRequest, LeaseRevokeRequest
 from tests.support.calls import DEADLINE_S, Calls
 from tests.support.cluster import start_member
-from tests.support.ops_cli import NOT_CHECKED, REFUSED, WRONG_USE, answer_of, kvorum
+from tests.support.ops_cli import FAILED, NOT_CHECKED, REFUSED, WRONG_USE, answer_of, kvorum
 from tests.support.params import extended
 from tests.support.servers import Server, start_server
 
@@ -122,6 +122,7 @@ def test_keys_rollback_restores_prefix(server: Server, calls: Calls) -> None:
     refused = kvorum(*back)
     assert refused.returncode == REFUSED
     assert "the oldest uncompacted revision is" in refused.stderr
+    assert "pass --store" in refused.stderr
     ahead = kvorum("keys", "rollback", "/back/", "--to-revision=999999", at)
     assert ahead.returncode == WRONG_USE
 
@@ -146,10 +147,10 @@ def test_keys_undelete_restores_last_value(server: Server, calls: Calls) -> None
         b"/gone/b": b"new",
         b"/gone/kept": b"kept",
     }
-    told = answer_of("keys", "undelete", "/gone/", "--prefix", at)
+    told = answer_of("keys", "undelete", "/gone/", "--prefix", at, code=FAILED)
     assert (told["created"], len(told["skipped"])) == (0, 1)
-    refused = kvorum("keys", "undelete", "/gone/leased", at)
-    assert (refused.returncode, "pass --without-lease" in refused.stderr) == (REFUSED, True)
+    failed = kvorum("keys", "undelete", "/gone/leased", at)
+    assert (failed.returncode, "see --without-lease" in failed.stderr) == (FAILED, True)
     told = answer_of("keys", "undelete", "/gone/", "--prefix", "--without-lease", at)
     assert (told["created"], values(calls, b"/gone/")[b"/gone/leased"]) == (1, b"leased")
     assert kvorum("keys", "undelete", "/gone/never", at).returncode == REFUSED

@@ -25,11 +25,11 @@ def diff(side, count):
     return key(count - 5) in side.run("kvorum", "keys", "diff", "/app/", *flags)
 
 
-@growth("kvorum/keys-undelete", "keys undelete --in-batches of N keys", size=3000)
+@growth("kvorum/keys-undelete", "keys undelete of N keys", size=3000)
 def undelete(side, count):
     with holding(side.stock, texts(count)) as member:
         revision = member.DeleteRange(**APP).header.revision
-        flags = member.flag, f"--revision={revision}", "--in-batches"
+        flags = member.flag, f"--revision={revision}"
         side.run("kvorum", "keys", "undelete", "--prefix", "/app/", *flags)
         return member.count(b"/app/") == count
 

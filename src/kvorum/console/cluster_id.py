@@ -11,7 +11,7 @@ from kvorum.client.calls.call import DEFAULT, Timeout
 from kvorum.client.kv import KV
 from kvorum.console.attempts import UnknownOutcomeError
 from kvorum.errors import KvorumError, NoSpaceError, WireError
-from kvorum.ops.keys.rollback import is_too_large
+from kvorum.ops.keys.reader import is_too_large
 from kvorum.proto.rpc_pb2 import RangeRequest, RangeResponse, TxnRequest, TxnResponse
 
 shown_cluster: ContextVar[str] = ContextVar("shown_cluster", default="")

@@ -16,7 +16,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 from pathlib import Path
 from struct import Struct
-from typing import BinaryIO, Final, Self
+from typing import BinaryIO, Final, Literal, Protocol, Self
 
 from kvorum.datadir.hashkv import compact_revision, newest_revision
 from kvorum.datadir.key_index import live_rows
@@ -44,6 +44,12 @@ _HEAD = Struct(">BBI")
 Record = tuple[int, bytes, bytes]
 
 
+class Readable(Protocol):
+    """A path, or the same content in memory."""
+
+    def open(self, mode: Literal["rb"], /) -> BinaryIO: ...
+
+
 def encode(kind: int, key: bytes, value: bytes = b"") -> bytes:
     """Encode one record."""
     return _HEAD.pack(kind, len(key), len(value)) + key + value
@@ -54,7 +60,7 @@ def encode_time(unix_ms: int) -> bytes:
     return encode(TIME_KIND, encode_u64(unix_ms))
 
 
-def read_changes(path: Path) -> Iterator[Record]:
+def read_changes(path: Readable) -> Iterator[Record]:
     """Yield the records of a file as `(kind, key, value)`.
 
     Raises:
@@ -75,11 +81,11 @@ def read_changes(path: Path) -> Iterator[Record]:
             yield kind, key, value
 
 
-def _damaged(path: Path, file: BinaryIO, reason: str) -> CorruptionError:
+def _damaged(path: Readable, file: BinaryIO, reason: str) -> CorruptionError:
     return CorruptionError(path, file.tell(), reason, "restore from another backup")
 
 
-def revision_at(path: Path, unix_ms: int) -> int:
+def revision_at(path: Readable, unix_ms: int) -> int:
     """Return the latest revision observed by `unix_ms`, or 0 if there is none."""
     newest = 0
     for kind, key, _ in read_changes(path):
@@ -90,7 +96,7 @@ def revision_at(path: Path, unix_ms: int) -> int:
     return newest
 
 
-def unobserved_since(path: Path, revision: int, unix_ms: int) -> int | None:
+def unobserved_since(path: Readable, revision: int, unix_ms: int) -> int | None:
     """Return the next revision's earliest possible time, if that is before `unix_ms`."""
     since_ms = None
     for kind, key, _ in read_changes(path):

@@ -6,15 +6,22 @@ import json
 import random
 from collections import Counter
 from collections.abc import AsyncIterator
+from dataclasses import replace
 from typing import Any
 
 import pytest
 
+from kvorum.cli.kvorum.commands.keys.restoring import as_planned
 from kvorum.client import Client, prefix_range
 from kvorum.ops.errors import RefusedError
 from kvorum.ops.keys import reader
+from kvorum.ops.keys.batches import OPS_MAX, Skip, Writer
+from kvorum.ops.keys.history_reader import History
 from kvorum.ops.keys.kubernetes_restore import adjust_for_kubernetes
-from kvorum.ops.keys.rollback import OPS_MAX, apply_plan, plan_rollback, plan_undelete
+from kvorum.ops.keys.pager import Range
+from kvorum.ops.keys.rollback import Plan, apply_plan, plan_rollback
+from kvorum.ops.keys.sealed import SealedFile, SealedKeys
+from kvorum.ops.keys.undelete import find_deleted_since, plan_undelete
 from kvorum.proto.wire import delimited
 from tests.support.seeds import seeds
 from tests.support.servers import start_server
@@ -38,6 +45,19 @@ async def put(client: Client, key: bytes, **metadata: Any) -> None:
 async def stored(client: Client, root: bytes) -> dict[bytes, Any]:
     kvs = (await client.kv.get(*prefix_range(root))).kvs
     return {kv.key: json.loads(kv.value)["metadata"] for kv in kvs}
+
+
+async def plan_deleted(client: Client, keys: Range) -> Plan:
+    with SealedFile() as file:
+        await find_deleted_since(History(client), keys, 0, found := SealedKeys(file))
+        changes = [change async for change, _ in plan_undelete(client, found)]
+    now = await client.kv.get(*keys, count_only=True)
+    return Plan(keys, now.header.revision, now.count, tuple(changes))
+
+
+async def adjust(client: Client, plan: Plan) -> tuple[Plan, list[str]]:
+    changes, notes = await adjust_for_kubernetes(History(client), plan.changes, plan.revision)
+    return replace(plan, changes=tuple(changes)), notes
 
 
 async def write_history(client: Client, rng: random.Random, root: bytes) -> tuple[int, int]:
@@ -74,11 +94,11 @@ async def test_random_restore_leaves_no_reason_to_delete_and_can_be_undone(clien
         before = await stored(client, root)
         keys = prefix_range(root + rng.choice([b"", b"pods/", b"pods/shop/a"]))
         if rng.random() < 0.5:
-            plain = await plan_undelete(client, keys)
+            plain = await plan_deleted(client, keys)
         else:
-            plain = await plan_rollback(client, keys, rng.randint(oldest, newest))
+            plain = await plan_rollback(History(client), keys, rng.randint(oldest, newest))
         try:
-            plan = await adjust_for_kubernetes(client, plain)
+            plan, notes = await adjust(client, plain)
         except RefusedError:
             namespace = before.get(root + b"namespaces/shop")
             is_planned = any(b"namespaces/" in change.key for change in plain.changes)
@@ -100,8 +120,10 @@ async def test_random_restore_leaves_no_reason_to_delete_and_can_be_undone(clien
         changed = {key for key in {*before, *after} if before.get(key) != after.get(key)}
         extra = changed - {change.key for change in plain.changes}
         assert extra <= {root + b"namespaces/shop"} - {*before}
-        outcomes.update(note.split()[-1].rstrip("0123456789") for note in plan.notes)
-        undo = await plan_rollback(client, prefix_range(root), revision - 1, from_revision=revision)
+        outcomes.update(note.split()[-1].rstrip("0123456789") for note in notes)
+        undo = await plan_rollback(
+            History(client), prefix_range(root), revision - 1, from_revision=revision
+        )
         await apply_plan(client, undo, guard_range=False)
         assert await stored(client, root) == before
     assert len(outcomes) >= 4, outcomes
@@ -112,12 +134,14 @@ async def test_namespace_created_meanwhile_is_not_overwritten(client: Client, co
     for key in (NAMESPACE, *(SECRETS + b"%d" % number for number in range(count))):
         await put(client, key, uid="old")
     await client.kv.delete(*prefix_range(b"/registry/"))
-    plan = await adjust_for_kubernetes(client, await plan_undelete(client, prefix_range(SECRETS)))
+    plan, _ = await adjust(client, await plan_deleted(client, prefix_range(SECRETS)))
     await put(client, NAMESPACE, uid="new")
     with pytest.raises(RefusedError, match="modified concurrently"):
         await apply_plan(client, plan, guard_range=False)
-    await client.kv.delete(NAMESPACE)
-    await apply_plan(client, plan, guard_range=False)
+    batches = Writer(client).write(as_planned(plan.changes), at_once=True)
+    skips = [(batch.changes[0].key, batch.skip) async for batch in batches if batch.skip]
+    assert skips == [(NAMESPACE, Skip.CONFLICT)]
+    assert (await stored(client, NAMESPACE))[NAMESPACE] == {"uid": "new"}
     assert len(await stored(client, b"/registry/")) == count + 1
 
 
@@ -125,9 +149,9 @@ async def test_encrypted_object_gets_its_namespace_and_a_note(client: Client) ->
     await put(client, NAMESPACE)
     await client.kv.put(SECRETS + b"db", b"k8s:enc:aescbc:v1:key1:\x00")
     await client.kv.delete(*prefix_range(b"/registry/"))
-    plan = await adjust_for_kubernetes(client, await plan_undelete(client, prefix_range(SECRETS)))
+    plan, notes = await adjust(client, await plan_deleted(client, prefix_range(SECRETS)))
     assert [change.key for change in plan.changes] == [NAMESPACE, SECRETS + b"db"]
-    assert "it is encrypted" in plan.notes[0]
+    assert "it is encrypted" in notes[0]
 
 
 async def test_object_with_unknown_fields_is_not_rewritten(client: Client) -> None:
@@ -138,7 +162,7 @@ async def test_object_with_unknown_fields_is_not_rewritten(client: Client) -> No
     await client.kv.put(SECRETS + b"db", value)
     await client.kv.delete(SECRETS + b"db")
     with pytest.raises(RefusedError, match="fields that this release of Kvorum does not know"):
-        await adjust_for_kubernetes(client, await plan_undelete(client, prefix_range(SECRETS)))
+        await adjust(client, await plan_deleted(client, prefix_range(SECRETS)))
 
 
 @pytest.mark.parametrize("packed", ["object", "namespace", "owner", "earlier value"])
@@ -152,6 +176,6 @@ async def test_each_value_that_cannot_be_decoded_gets_a_note(client: Client, pac
     if packed == "earlier value":
         await put(client, pod, deletionTimestamp="now")
     await client.kv.delete(pod)
-    plan = await adjust_for_kubernetes(client, await plan_undelete(client, (pod, b"")))
-    (note,) = (note for note in plan.notes if "cannot decode" in note)
+    _, notes = await adjust(client, await plan_deleted(client, (pod, b"")))
+    (note,) = (note for note in notes if "cannot decode" in note)
     assert key.decode() in note

@@ -73,7 +73,7 @@ KEYS = Group(
         "rollback": f"{_COMMANDS}.keys.rollback:rollback",
         "top": f"{_COMMANDS}.keys.inspect:top",
         "tree": f"{_COMMANDS}.keys.inspect:tree",
-        "undelete": f"{_COMMANDS}.keys.rollback:undelete",
+        "undelete": f"{_COMMANDS}.keys.undelete:undelete",
     },
 )
 

@@ -1,4 +1,5 @@
 """Keyspace inspection and rollback: sizes, hot keys, history, diffs and undelete.
 
-All of it reads the MVCC history, so it reaches back only to the last compaction.
+It reads the MVCC history back to the last compaction. `history_reader` continues that with an
+archive of backups.
 """

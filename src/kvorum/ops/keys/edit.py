@@ -11,17 +11,13 @@ from contextlib import aclosing
 from hashlib import sha256
 
 from kvorum.client import Client, compare_mod, compare_value, op_delete
-from kvorum.errors import WireError
+from kvorum.errors import PermissionDeniedError, WireError
 from kvorum.ops.errors import RefusedError
+from kvorum.ops.keys.batches import CHANGES_BYTES_MAX, operation_of
+from kvorum.ops.keys.history_reader import History
 from kvorum.ops.keys.pager import Range
-from kvorum.ops.keys.reader import changes
-from kvorum.ops.keys.rollback import (
-    CHANGES_BYTES_MAX,
-    is_too_large,
-    operation_of,
-    plan_rollback,
-    require_range_guards,
-)
+from kvorum.ops.keys.reader import changes, is_too_large
+from kvorum.ops.keys.rollback import detach_denied_leases, plan_rollback, require_range_guards
 from kvorum.proto.kv_pb2 import Event, KeyValue
 from kvorum.proto.rpc_pb2 import Compare, PutRequest, RequestOp
 
@@ -63,14 +59,18 @@ async def restore_unless_changed(
     digest: str = "",
     restored_digest: str = "",
 ) -> int:
-    """Roll a key back, without its lease if that has expired. `mod_revision` 0: it is deleted."""
-    plan = await plan_rollback(client, (key, b""), to_revision, without_lease=True)
+    """Roll a key back, without a lease that it cannot have. `mod_revision` 0: it is deleted."""
+    plan = await plan_rollback(History(client), (key, b""), to_revision, without_lease=True)
     if not plan.changes:
         raise RefusedError(f"the key already has the value of revision {to_revision}", "")
     [change] = plan.changes
     if restored_digest and restored_digest != digest_of(change.after):
         raise _reused_error(to_revision)
-    return await _write(client, key, operation_of(change), mod_revision, digest)
+    try:
+        return await _write(client, key, operation_of(change), mod_revision, digest)
+    except PermissionDeniedError:
+        [change] = await detach_denied_leases(client, [change], without_lease=True)
+        return await _write(client, key, operation_of(change), mod_revision, digest)
 
 
 async def _write(

@@ -1,16 +1,19 @@
-"""The uncompacted versions of a key."""
+"""The list of a key's versions that `kvorum keys history` and the console show."""
 
 from __future__ import annotations
 
 from collections import deque
+from collections.abc import Mapping
 from contextlib import aclosing
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 
 from kvorum.client import Client
 from kvorum.errors import CompactedError, ConfigError, FutureRevisionError
 from kvorum.ops.errors import ProgressCallback
-from kvorum.ops.keys.reader import changes, oldest_revision, read_versions
+from kvorum.ops.keys.history_reader import Gap, History, in_thread
+from kvorum.ops.keys.reader import FIRST_REVISION, changes, oldest_revision, read_versions
 from kvorum.ops.keys.replay_cost import is_replay_costly, warn_of_replay
+from kvorum.ops.keys.rollback import USE_STORE
 from kvorum.proto.kv_pb2 import Event, KeyValue
 
 
@@ -26,6 +29,39 @@ class KeyHistory:
     """Earlier revisions have been compacted."""
     unread_until: int = 0
     """If set, the key was created after this revision, and no earlier one was looked for."""
+    gaps: tuple[Gap, ...] = ()
+    times: Mapping[int, int] = field(default_factory=dict)
+    """The Unix time in ms at which a revision was stored; 0 if that is unknown."""
+
+
+async def read_stored_history(
+    history: History, key: bytes, limit: int, until: int, since: int
+) -> KeyHistory:
+    """Like `read_history`, with an archive, which is searched back to the revision `since`."""
+    assert history.archive is not None
+    newest = await history.newest((key, b""))
+    if until > newest:
+        raise ConfigError(f"there is no revision {until} yet; the last one is {newest}")
+    versions: deque[KeyValue] = deque()
+    gaps, omitted, oldest, unread_until = [], 0, FIRST_REVISION, 0
+    async with aclosing(history.versions(key, until or newest, since)) as found:
+        async for version in found:
+            if not isinstance(version, Gap):
+                versions.appendleft(version)
+                if len(versions) == limit:
+                    omitted = max(version.version - 1, 0)
+                    unread_until = (version.create_revision or version.mod_revision) - 1
+                    break
+            elif version.low:
+                gaps.append(version)
+            elif version.high <= since:
+                unread_until = version.high
+            else:
+                oldest = version.high
+    revisions = [kv.mod_revision for kv in versions]
+    times: list[int] = await in_thread(list, map(history.archive.time_of, revisions))
+    stored = dict(zip(revisions, times, strict=True))
+    return KeyHistory(tuple(versions), omitted, oldest, unread_until, tuple(gaps[::-1]), stored)
 
 
 async def read_history(
@@ -41,7 +77,7 @@ async def read_history(
     try:
         now = await client.kv.get(*keys, revision=until, keys_only=True)
     except CompactedError:
-        raise ConfigError(f"revision {until} has been compacted") from None
+        raise ConfigError(f"revision {until} has been compacted; {USE_STORE}") from None
     except FutureRevisionError:
         raise ConfigError(f"there is no revision {until} yet") from None
     last = now.kvs[0].mod_revision if now.kvs else until or now.header.revision

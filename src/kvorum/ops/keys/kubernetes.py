@@ -67,6 +67,11 @@ class Hidden:
 # Keys.
 
 
+def root_of(key: bytes) -> bytes:
+    """Return the API server's `--etcd-prefix`, with a trailing slash."""
+    return key[: key.find(b"/", 1) + 1]
+
+
 def object_prefix(key: bytes, depth: int) -> bytes:
     """Return an object's resource and namespace, such as `pods/default/` or `nodes/`.
 
@@ -145,7 +150,7 @@ def _is_too_deep(value: Any, depth: int) -> bool:
 def _without_secrets(document: dict[str, Any], default_kind: str) -> dict[str, Any]:
     """Hide a Secret's data, unknown fields and annotations, where tools keep copies of the data."""
     metadata = document.get("metadata")
-    for entry in mappings(_at(metadata, "managedFields")):
+    for entry in mappings(field_at(metadata, "managedFields")):
         entry.pop("fieldsV1", None)  # long and unreadable
     if document.get("kind", default_kind) != "Secret":
         return document
@@ -183,7 +188,21 @@ def has_unknown_fields(value: Any) -> bool:
     return isinstance(value, list) and any(map(has_unknown_fields, value))
 
 
-# Edits of an object from `parse_object`.
+# Fields and edits of an object from `parse_object`.
+
+
+def uid_of(document: dict[str, Any] | None) -> str:
+    return str(field_at(document, "metadata", "uid") or "")
+
+
+def owners_of(document: dict[str, Any] | None) -> list[dict[str, Any]]:
+    return mappings(field_at(document, "metadata", "ownerReferences"))
+
+
+def is_controlled_pod(document: dict[str, Any] | None) -> bool:
+    """Return whether an object is a Pod that its controller replaces or deletes as it likes."""
+    is_pod = document is not None and _is_kind(document, "v1", "Pod")
+    return is_pod and any(owner.get("controller") for owner in owners_of(document))
 
 
 def is_terminating(document: dict[str, Any] | None) -> bool:
@@ -214,10 +233,10 @@ def manifest_of(document: dict[str, Any]) -> dict[str, Any]:
     _drop(metadata.get("annotations"), LAST_APPLIED)
     if _is_kind(manifest, "v1", "Pod"):
         _drop(spec, "ephemeralContainers")
-    if _is_kind(manifest, "batch/", "Job") and not _at(spec, "manualSelector"):
+    if _is_kind(manifest, "batch/", "Job") and not field_at(spec, "manualSelector"):
         _drop(spec, "selector")
         _drop(metadata.get("labels"), *_JOB_UID_LABELS)
-        _drop(_at(spec, "template", "metadata", "labels"), *_JOB_UID_LABELS)
+        _drop(field_at(spec, "template", "metadata", "labels"), *_JOB_UID_LABELS)
     if manifest.get("apiVersion") in _NOT_SERVED:
         manifest["apiVersion"] = manifest["apiVersion"].removesuffix("beta1")
         if manifest["kind"] == "CustomResourceDefinition" and isinstance(spec, dict):
@@ -239,7 +258,7 @@ def _convert_definition(spec: dict[str, Any]) -> None:
         version.update(copy.deepcopy(shared))
         for column in mappings(version.get("additionalPrinterColumns")):
             column["jsonPath"] = column.pop("JSONPath", "")
-    if _at(spec, "conversion", "webhookClientConfig"):
+    if field_at(spec, "conversion", "webhookClientConfig"):
         conversion = spec["conversion"]
         conversion["webhook"] = {
             "clientConfig": conversion.pop("webhookClientConfig"),
@@ -255,7 +274,7 @@ def _is_kind(document: dict[str, Any], group: str, kind: str) -> bool:
     return document["kind"] == kind and str(document.get("apiVersion")).startswith(group)
 
 
-def _at(value: Any, *path: str) -> Any:
+def field_at(value: Any, *path: str) -> Any:
     for name in path:
         value = value.get(name) if isinstance(value, dict) else None
     return value

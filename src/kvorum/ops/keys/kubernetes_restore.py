@@ -14,68 +14,66 @@ Source: docs/facts/kubernetes.md, "Deletion".
 from __future__ import annotations
 
 from collections import defaultdict
+from collections.abc import Iterable
 from contextlib import aclosing
 from dataclasses import replace
 from typing import Any, Final
 
-from kvorum.client import Client
 from kvorum.golang.quote import quote
-from kvorum.ops.errors import ProgressCallback, RefusedError
-from kvorum.ops.keys.history import read_history
+from kvorum.ops.errors import RefusedError
+from kvorum.ops.keys.history_reader import History
 from kvorum.ops.keys.kubernetes import (
     ENCRYPTED,
     has_unknown_fields,
     is_terminating,
-    mappings,
     object_prefix,
+    owners_of,
     parse_object,
     remove_deletion_mark,
+    root_of,
+    uid_of,
 )
 from kvorum.ops.keys.kubernetes_schema import to_json
-from kvorum.ops.keys.reader import Difference, read, read_versions
-from kvorum.ops.keys.rollback import Plan
+from kvorum.ops.keys.reader import Difference, read
 from kvorum.proto.kv_pb2 import KeyValue
 from kvorum.proto.ranges import prefix_range
 
-_DEFINITIONS: Final = b"apiextensions.k8s.io/customresourcedefinitions/"
+NAMESPACES: Final = b"namespaces/"
+DEFINITIONS: Final = b"apiextensions.k8s.io/customresourcedefinitions/"
 _BUILT_IN_GROUPS: Final = (b".apiextensions.k8s.io", b".apiregistration.k8s.io")
 
 
 async def adjust_for_kubernetes(
-    client: Client, plan: Plan, warn: ProgressCallback | None = None
-) -> Plan:
-    """Return a plan whose objects will not be deleted again. Its notes list the adjustments.
+    history: History, changes: Iterable[Difference], revision: int
+) -> tuple[list[Difference], list[str]]:
+    """Return changes whose objects will not be deleted again, and a note for each adjustment.
+
+    `revision` is the cluster's when the changes were planned.
 
     Raises:
         RefusedError: an object would be deleted again.
     """
-    restore = _Restore(client, plan)
-    for change in plan.changes:
-        if change.after is not None:
-            await restore.choose_live_value(change.after)
+    restore = _Restore(history, changes, revision)
+    await restore.choose_live_values(restore.values())
     for restored in restore.values():
         for parent in _parent_keys(restored.key):
-            await restore.require_parent(parent, restored.key, warn)
+            await restore.require_parent(parent, restored.key)
     await restore.drop_missing_owners()
-    return restore.adjusted_plan()
+    return restore.result()
 
 
-def _root(key: bytes) -> bytes:
-    """Return the API server's `--etcd-prefix`, with a trailing slash."""
-    return key[: key.find(b"/", 1) + 1]
+def may_be_parent(key: bytes) -> bool:
+    """Return whether a restore of other objects may need this one."""
+    return key.startswith((NAMESPACES, DEFINITIONS), key.find(b"/", 1) + 1)
 
 
 def _parent_keys(key: bytes) -> list[bytes]:
     """Return the keys of an object's namespace and CRD. This works for encrypted objects too."""
     resource, *names = object_prefix(key, 0).split(b"/")
-    parents = [b"namespaces/" + names[0]] if len(names) == 2 else []
+    parents = [NAMESPACES + names[0]] if len(names) == 2 else []
     if b"." in resource and not resource.endswith(_BUILT_IN_GROUPS):
-        parents.append(_DEFINITIONS + resource)
-    return [_root(key) + parent for parent in parents]
-
-
-def _owners(document: dict[str, Any] | None) -> list[dict[str, Any]]:
-    return mappings(document["metadata"].get("ownerReferences") if document else None)
+        parents.append(DEFINITIONS + resource)
+    return [root_of(key) + parent for parent in parents]
 
 
 def _with_value(old: KeyValue, value: bytes) -> KeyValue:
@@ -88,16 +86,16 @@ def _with_value(old: KeyValue, value: bytes) -> KeyValue:
 class _Restore:
     """The working state while a plan is adjusted."""
 
-    def __init__(self, client: Client, plan: Plan) -> None:
-        self._client, self._plan = client, plan
-        self._changes = {change.key: change for change in plan.changes}
+    def __init__(self, history: History, changes: Iterable[Difference], revision: int) -> None:
+        self._history, self._client, self._revision = history, history.client, revision
+        self._changes = {change.key: change for change in changes}
         self._checked_parents: set[bytes] = set()
         self._notes: list[str] = []
 
     def values(self) -> list[KeyValue]:
         return [change.after for change in self._changes.values() if change.after is not None]
 
-    def adjusted_plan(self) -> Plan:
+    def result(self) -> tuple[list[Difference], list[str]]:
         changed = [
             change
             for _, change in sorted(self._changes.items())
@@ -106,33 +104,29 @@ class _Restore:
             or (change.before.value, change.before.lease)
             != (change.after.value, change.after.lease)
         ]
-        return replace(self._plan, changes=tuple(changed), notes=tuple(dict.fromkeys(self._notes)))
+        return changed, list(dict.fromkeys(self._notes))
 
-    async def choose_live_value(self, restored: KeyValue) -> None:
-        """Restore the value from before the deletion began, or else remove the mark."""
-        document = self._parse(restored)
-        if document is None or not is_terminating(document):
-            return
-        live = None
-        earlier = read_versions(self._client, restored.key, restored.mod_revision)
-        async with aclosing(earlier):
-            async for version in earlier:
-                if not is_terminating(parse_object(version.value)):
-                    live = version
-                    break
-        if live is None:
+    async def choose_live_values(self, values: Iterable[KeyValue]) -> None:
+        """Restore the value from before each deletion began, or else remove the mark."""
+        marked = {kv.key: kv for kv in values if is_terminating(self._parse(kv))}
+        earlier = list(marked.values())
+        while revisions := {kv.key: kv.mod_revision - 1 for kv in earlier}:
+            earlier = []
+            async for version in self._history.values_at(revisions, may_lack=True):
+                if is_terminating(self._parse(version)):
+                    earlier.append(version)
+                else:
+                    self._set(_with_value(marked.pop(version.key), version.value))
+                    text = f"this is its value of revision {version.mod_revision}"
+                    self._note(version.key, f"it was terminating; {text}")
+        for restored in marked.values():
+            document = parse_object(restored.value)
+            assert document is not None
             remove_deletion_mark(document)
             self._rewrite(restored, document)
             self._note(restored.key, "it was terminating; its deletion timestamp is removed")
-        else:
-            self._parse(live)
-            self._set(_with_value(restored, live.value))
-            text = f"it was terminating; this is its value of revision {live.mod_revision}"
-            self._note(restored.key, text)
 
-    async def require_parent(
-        self, parent: bytes, child: bytes, warn: ProgressCallback | None
-    ) -> None:
+    async def require_parent(self, parent: bytes, child: bytes) -> None:
         """Restore the namespace or definition `parent` too, if it is gone."""
         if parent in self._checked_parents:
             return
@@ -146,36 +140,48 @@ class _Restore:
             return
         if parent in self._changes:
             raise RefusedError(f"{needs}, which the rollback deletes", "choose another revision")
-        history = await read_history(self._client, parent, 2, self._plan.revision, warn)
-        if versions := [kv for kv in history.versions if kv.version]:  # the last is its deletion
-            self._changes[parent] = Difference(parent, None, versions[-1])
+        if last := await self._last_value(parent):
+            self._changes[parent] = Difference(parent, None, last)
             self._note(parent, f"it is restored too, because {quote(child)} needs it")
-            await self.choose_live_value(versions[-1])
+            await self.choose_live_values([last])
             return
         siblings = prefix_range(parent[: parent.rindex(b"/") + 1])
         if (await self._client.kv.get(*siblings, count_only=True)).count:
             instead = "create it with kubectl, and run the command again"
+            if self._history.archive is None:
+                instead = f"pass --store, or {instead}"
             raise RefusedError(f"{needs}, which is gone and compacted", instead)
         # --etcd-servers-overrides puts a resource into a cluster of its own.
         self._note(parent, "this cluster stores no such objects; check that it exists")
 
+    async def _last_value(self, key: bytes) -> KeyValue | None:
+        until = self._history.named_revision if self._history.is_foreign else self._revision
+        async with aclosing(self._history.versions(key, until)) as versions:
+            async for version in versions:
+                if isinstance(version, KeyValue) and version.version:
+                    return version
+        return None
+
     async def drop_missing_owners(self) -> None:
         """Drop references to deleted owners, or the garbage collector would delete the object."""
+        documents = [(restored, parse_object(restored.value)) for restored in self.values()]
+        uids = {uid_of(document) for _, document in documents} - {""}
+        # The search for another owner reads all keys, which most restores can do without.
         dependents = [
             (restored, document)
-            for restored in self.values()
-            if (document := parse_object(restored.value)) and _owners(document)
+            for restored, document in documents
+            if document and any(str(owner.get("uid")) not in uids for owner in owners_of(document))
         ]
         keys_by_name = await self._keys_by_name(dependents)
         for restored, document in dependents:
             kept = []
-            for owner in _owners(document):
+            for owner in owners_of(document):
                 if await self._has_owner(owner, keys_by_name[str(owner.get("name"))]):
                     kept.append(owner)
                 else:
                     name = f"{owner.get('kind')} {owner.get('name')}"
                     self._note(restored.key, f"its owner {name} is gone; the reference is removed")
-            if kept != _owners(document):
+            if kept != owners_of(document):
                 document["metadata"]["ownerReferences"] = kept
                 self._rewrite(restored, document)
 
@@ -184,7 +190,7 @@ class _Restore:
     ) -> dict[str, set[bytes]]:
         """Find the keys that may be owners: only the API server knows a kind's resource."""
         names = {
-            str(owner.get("name")) for _, document in dependents for owner in _owners(document)
+            str(owner.get("name")) for _, document in dependents for owner in owners_of(document)
         }
         keys: dict[str, set[bytes]] = defaultdict(set)
 
@@ -195,9 +201,9 @@ class _Restore:
 
         for key in self._changes:
             consider(key)
-        for root in {_root(restored.key) for restored, _ in dependents}:
+        for root in {root_of(restored.key) for restored, _ in dependents}:
             everything = prefix_range(root)
-            async for stored in read(self._client, everything, self._plan.revision, keys_only=True):
+            async for stored in read(self._client, everything, self._revision, keys_only=True):
                 consider(stored.key)
         return keys
 
@@ -220,7 +226,7 @@ class _Restore:
     async def _after_plan(self, key: bytes) -> KeyValue | None:
         if key in self._changes:
             return self._changes[key].after
-        stored = (await self._client.kv.get(key, revision=self._plan.revision)).kvs
+        stored = (await self._client.kv.get(key, revision=self._revision)).kvs
         return stored[0] if stored else None
 
     def _parse(self, stored: KeyValue) -> dict[str, Any] | None:

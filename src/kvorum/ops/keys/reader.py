@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncGenerator
+from collections.abc import AsyncGenerator, Mapping
 from contextlib import suppress
 from contextvars import ContextVar
 from dataclasses import dataclass
@@ -11,13 +11,21 @@ from functools import partial
 from time import monotonic
 
 from kvorum.client import Client
-from kvorum.errors import CompactedError, ConfigError, WireError
+from kvorum.errors import (
+    CompactedError,
+    ConfigError,
+    PermissionDeniedError,
+    RequestTooLargeError,
+    TooManyOpsError,
+    WireError,
+)
 from kvorum.ops.cluster_status import fetch_cluster_status
 from kvorum.ops.errors import OperationError, ProgressCallback, RefusedError
 from kvorum.ops.implementation import STOCK, implementation_of
 from kvorum.ops.keys.pager import Pager, Range, Shape, is_in_range
 from kvorum.proto.kv_pb2 import Event, KeyValue
 from kvorum.proto.ranges import EVERYTHING_AFTER
+from kvorum.proto.rpc_pb2 import RangeRequest, RequestOp
 from kvorum.proto.versions import parse_version
 
 WINDOW_KEYS = 10_000
@@ -58,6 +66,30 @@ async def read(
             reported_s = monotonic()
         for kv in page.kvs:
             yield kv
+
+
+async def read_keys(client: Client, revisions: Mapping[bytes, int]) -> dict[bytes, KeyValue | None]:
+    """Return some keys, each at its own revision, without those that this user may not read."""
+    gets = (RangeRequest(key=key, revision=revision) for key, revision in revisions.items())
+    try:
+        txn = await client.kv.txn().then(*(RequestOp(request_range=get) for get in gets)).commit()
+    except WireError as error:
+        is_denied, middle = isinstance(error, PermissionDeniedError), len(revisions) // 2
+        if is_denied and not middle:
+            return {}
+        if not (is_denied or (is_too_large(error) and middle)):
+            raise
+        items = list(revisions.items())
+        first = await read_keys(client, dict(items[:middle]))
+        return first | await read_keys(client, dict(items[middle:]))
+    found = (next(iter(response.response_range.kvs), None) for response in txn.responses)
+    return dict(zip(revisions, found, strict=True))
+
+
+def is_too_large(error: WireError) -> bool:
+    """Return whether etcd, or gRPC before it, has rejected a request for its size."""
+    is_etcds = isinstance(error, (TooManyOpsError, RequestTooLargeError))
+    return is_etcds or "message larger than max" in error.message
 
 
 async def may_grow_pages(client: Client, *, keys_only: bool) -> bool:
@@ -198,11 +230,6 @@ class Difference:
     key: bytes
     before: KeyValue | None
     after: KeyValue | None
-
-
-def differences(client: Client, keys: Range, before: int, after: int) -> AsyncGenerator[Difference]:
-    """Yield the keys whose value or lease differs between two revisions, in key order."""
-    return compare_reads(read(client, keys, before), read(client, keys, after))
 
 
 async def compare_reads(

@@ -8,7 +8,7 @@ from contextlib import nullcontext
 
 from kvorum.cli import die_of
 from kvorum.cli.kvorum.commands.keys.batch_report import BatchReport
-from kvorum.cli.kvorum.commands.keys.key_format import prefix_of, undo_command
+from kvorum.cli.kvorum.commands.keys.key_format import prefix_of
 from kvorum.cli.kvorum.runner import (
     Operation,
     client_flags,
@@ -22,9 +22,9 @@ from kvorum.cli.shared.pflag import STRING
 from kvorum.cli.shared.stdio import escape, stdin, write
 from kvorum.errors import CompactedError, ConfigError
 from kvorum.ops.errors import OperationError
+from kvorum.ops.keys.batches import Skip
 from kvorum.ops.keys.export_file import FILE_BYTES_MAX, format_entry, parse_export
 from kvorum.ops.keys.import_keys import import_keys
-from kvorum.ops.keys.names import common_prefix
 from kvorum.ops.keys.reader import read
 from kvorum.ops.output import pluralize
 
@@ -103,26 +103,21 @@ async def _import(operation: Operation) -> None:
     pairs = _read_file(operation.call.args[0])
     await operation.require_one_cluster()
     report = BatchReport(operation, "objects from a file are not adjusted for Kubernetes")
-    # One for each batch: a rollback of more keys fails if any other key of its prefix is written.
-    undos: list[str] = []
     try:
         # A signal waits for the batch in flight, so that the undo covers it.
         async with interrupt_event() as stop:
             batches = import_keys(operation.client, pairs, dry_run=operation.dry_run, stop=stop)
             async for batch in batches:
-                if batch.revision:
-                    prefix = common_prefix(batch.changes[0].key, batch.changes[-1].key)
-                    undos.append(undo_command(operation, prefix, batch.revision))
                 report.add(batch)
     except BaseException as error:
-        if undos:
+        if report.undos:
             lines = ["only some keys are imported. Run the same command again, or to undo:"]
-            operation.report_progress("\n  ".join(lines + undos))
+            operation.report_progress("\n  ".join(lines + report.undos))
         if isinstance(error, InterruptedError):
             die_of(signal.SIGINT)  # so that a shell's loop over files ends too
         raise
-    report.finish(undo=undos)
-    report.require_all("imported")
+    report.finish(only_puts=True)
+    report.require_all("imported", (Skip.LEASE,))
 
 
 def _read_file(path: str) -> dict[bytes, bytes]:

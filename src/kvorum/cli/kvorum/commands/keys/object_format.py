@@ -12,6 +12,7 @@ from kvorum.cli.shared.cobra import Context, flag
 from kvorum.cli.shared.pflag import BOOL, STRING
 from kvorum.cli.shared.stdio import escape
 from kvorum.errors import ConfigError
+from kvorum.ops.backup.catalog.layout import format_time
 from kvorum.ops.deploy.pods import as_yaml
 from kvorum.ops.errors import OperationError
 from kvorum.ops.keys.history import KeyHistory
@@ -43,6 +44,10 @@ def connection_flags_with_yaml[OwnerT: Callable[..., None]](owner: OwnerT) -> Ow
     return flag("output", STRING, FORMS[0], text, choices=(*FORMS, "yaml"))(client_flags(owner))
 
 
+def is_for_kubernetes(call: Context) -> bool:
+    return any(map(call.flag_set.values.get, ("kubernetes", "namespace")))
+
+
 def wants_yaml(call: Context) -> bool:
     if call.get_str("output") == "yaml" and not call.get_bool("kubernetes"):
         raise ConfigError("--output=yaml needs --kubernetes")
@@ -71,6 +76,8 @@ class ObjectFormatter:
         before = None
         for kv in history.versions:
             head = f"revision {kv.mod_revision}"
+            if time_ms := history.times.get(kv.mod_revision):
+                head += f" at {format_time(time_ms)}"
             if not kv.version:
                 lines.append(f"{head}: deleted")
                 before = None

@@ -1,0 +1,335 @@
+"""The stored history of selected keys.
+
+A chain has the *state* at each revision from its full backup's compaction to its last segment, and
+every *change* after the first of these. No file is indexed by key. So each is read at most once,
+when it is needed, and its selected rows are kept in a `SealedFile`. All reads go from new to old,
+because a search usually ends in the segments, without opening a full backup.
+
+Every method blocks.
+"""
+
+from __future__ import annotations
+
+import marshal
+from collections import defaultdict
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from contextlib import closing
+from time import monotonic
+from typing import Final, Self
+
+from kvorum.datadir.incremental import KEY_KIND, TIME_KIND, read_changes
+from kvorum.errors import CorruptionError
+from kvorum.mvcc.keyvalue import key_of, parse
+from kvorum.mvcc.revision import is_tombstone, main_of
+from kvorum.ops.archive.sources import SnapshotFile, Source, damaged_error
+from kvorum.ops.backup.catalog.layout import Backup, Segment, format_time
+from kvorum.ops.backup.catalog.recent import CHAINS
+from kvorum.ops.errors import ProgressCallback, RefusedError
+from kvorum.ops.keys.history_reader import Gap
+from kvorum.ops.keys.pager import Range, is_in_range
+from kvorum.ops.keys.reader import FIRST_REVISION, REPORT_INTERVAL_S
+from kvorum.ops.keys.sealed import Place, SealedFile, SealedKeys
+from kvorum.proto.kv_pb2 import KeyValue
+from kvorum.storage.buckets import decode_u64
+from kvorum.storage.files import Row
+
+CHUNK_BYTES: Final = 1 << 18
+
+Change = tuple[int, bytes, bytes]
+"""A revision, a key, and its stored value, which is empty for a deletion."""
+
+
+class Archive:
+    """One lineage, or one snapshot file.
+
+    Attributes:
+        is_foreign: its revisions are not those of the cluster; it is only a state to copy from.
+        other_lineages: advice that names the store's other lineages; empty if there are none.
+    """
+
+    def __init__(
+        self,
+        source: Source,
+        backups: Sequence[Backup],
+        is_selected: Callable[[bytes], bool],
+        report_progress: ProgressCallback,
+    ) -> None:
+        self._source, self._is_selected, self._report = source, is_selected, report_progress
+        self._backups = [backup.summary() for backup in backups]
+        self.is_file = isinstance(source, SnapshotFile)
+        self.is_foreign, self.other_lineages = True, ""
+        self.newest = max(backup.newest for backup in backups)
+        self.oldest = min(backup.oldest for backup in backups)
+        self._witnesses: Mapping[bytes, KeyValue] = {}
+        self._mismatch_advice, self._cluster_oldest, self._cluster_revision = "", 0, 0
+        self._file = SealedFile()
+        self._places: dict[str, dict[int, tuple[Place, ...]]] = defaultdict(dict)
+        """The selected rows: by directory, and by a segment's first revision or 0 for the rest."""
+        self._reported_s = monotonic()
+
+    def join(self, witnesses: Iterable[KeyValue], oldest: int, now: int, advice: str) -> None:
+        """Declare it the past of a cluster, which has the revisions from `oldest` to `now`.
+
+        The `witnesses` are some of its keys at `now`. A file that contradicts one is refused.
+        """
+        self.is_foreign, self._witnesses = False, {kv.key: kv for kv in witnesses}
+        self._mismatch_advice, self._cluster_oldest, self._cluster_revision = advice, oldest, now
+
+    def check_witnesses(self) -> None:
+        """Compare them with the last intact full backup. A segment rarely has a witness."""
+        oldest = min((kv.mod_revision for kv in self._witnesses.values()), default=self.newest + 1)
+        refusals = []
+        for backup in (one for one in reversed(self._backups) if one.revision >= oldest):
+            try:
+                next(self._full_changes(backup, backup.revision), None)
+                return
+            except _DamagedError as refusal:
+                refusals.append(refusal)
+        if refusals:
+            raise RefusedError(refusals[0].reason, self._mismatch_advice)
+
+    def __enter__(self) -> Self:
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        self._file.close()
+
+    # Keys.
+
+    def read(self, keys: Range, revision: int) -> SealedKeys:
+        """Return the selected keys of a range at a revision. Raises RefusedError."""
+
+        def read_chain(backup: Backup) -> SealedKeys:
+            found, seen = SealedKeys(self._file), set()
+            for _, key, stored in self._chain_changes(backup, revision):
+                if key not in seen and is_in_range(key, keys):
+                    seen.add(key)
+                    if stored:
+                        found.add(parse(stored))
+                    if not keys[1]:
+                        break
+            return found
+
+        return self._from_intact_chain(revision, read_chain)
+
+    def values_at(self, revisions: Mapping[bytes, int]) -> SealedKeys:
+        """Return keys, each at its own revision, if it existed. Raises RefusedError."""
+        found, pending = SealedKeys(self._file), dict(revisions)
+
+        def read_chain(backup: Backup) -> None:
+            wanted = {key for key, revision in pending.items() if revision >= backup.oldest}
+            for revision, key, stored in self._chain_changes(backup, max(pending.values())):
+                if key in wanted and revision <= pending[key]:
+                    if stored:
+                        found.add(parse(stored))
+                    wanted.remove(key)
+                    del pending[key]
+                    if not wanted:
+                        break
+            for key in wanted:
+                del pending[key]
+
+        while pending:
+            self._from_intact_chain(max(pending.values()), read_chain)
+        return found
+
+    def changes(self, since: int, until: int) -> Iterator[Change | Gap]:
+        """Yield the changes in the revisions `(since, until]`, newest first, and the gaps there."""
+        at = until
+        while at > max(since, FIRST_REVISION):
+            if chain := next((one for one in self._before(at - 1) if one.newest >= at), None):
+                low = max(chain.revision, since)
+                yield from self._segment_changes(chain, low, at)
+            elif full := next((b for b in self._backups if b.oldest < at <= b.revision), None):
+                low = max(full.oldest, since)
+                yield from (one for one in self._full_changes(full, at) if one[0] > low)
+            else:
+                low = self.nearest_before(at)
+                yield Gap(low, at)
+            at = low
+
+    # Revisions and times.
+
+    def covers(self, revision: int) -> bool:
+        """Return whether it has the state at a revision."""
+        return any(self._covering(revision))
+
+    def nearest_before(self, revision: int) -> int:
+        """Return the end of the last chain before a revision that no chain reaches; 0 if none."""
+        return max((backup.newest for backup in self._before(revision - 1)), default=0)
+
+    def revision_at(self, time_ms: int, flag: str) -> int:
+        """Return the revision at a time, or refuse in the name of the flag that gave it."""
+        last = max(self._backups, key=lambda backup: (backup.newest, backup.newest_ms))
+        if not self.is_file and last.newest == self._cluster_revision and time_ms >= last.newest_ms:
+            return last.newest  # nothing was written since
+        try:
+            return self._source.revision_at(time_ms, flag)
+        except CorruptionError as error:
+            raise damaged_error(error, f"pass an earlier {flag}") from None
+
+    def revision_before(self, time_ms: int) -> int:
+        """Return a revision that was stored by a time, at most one segment too early; else 0."""
+        begun = [backup.revision for backup in self._backups if backup.time_ms <= time_ms]
+        if self.is_file or not begun:
+            return 0
+        chains = (self._source.chain(backup) for backup in self._before(begun[-1]))
+        ends = (one.last for chain in chains for one in chain.segments if one.end_ms <= time_ms)
+        return max(begun[-1], max(ends, default=0))
+
+    @property
+    def first_backup(self) -> Backup:
+        return self._backups[0]
+
+    def time_of(self, revision: int) -> int:
+        """Return when the service received a revision, in Unix ms; 0 if no segment has it."""
+        for backup in self._before(revision - 1):
+            if backup.newest >= revision:
+                segments = self._source.chain(backup).segments
+                segment = next(one for one in segments if one.last >= revision)
+                time_ms = 0
+                try:
+                    (unpacked,) = self._source.segments(backup, [segment])
+                except CorruptionError as error:
+                    raise self._damaged_segment(error, backup, segment) from None
+                for kind, key, _ in read_changes(unpacked):
+                    if kind == TIME_KIND:
+                        time_ms = decode_u64(key)
+                    elif kind == KEY_KIND and main_of(key) == revision:
+                        return time_ms
+        return 0
+
+    def _before(self, revision: int) -> Iterator[Backup]:
+        """Yield the backups up to a revision whose chains may reach it, the latest first."""
+        chains = 0
+        for at, backup in reversed([*enumerate(self._backups)]):
+            if backup.revision <= revision:
+                if not backup.is_listed:
+                    self._backups[at] = self._source.chain(backup).summary()
+                yield self._backups[at]
+                chains += bool(self._backups[at].segments)
+                if chains == CHAINS:
+                    return
+
+    def _covering(self, revision: int) -> Iterator[Backup]:
+        yield from (one for one in self._before(revision) if one.newest >= revision)
+        yield from (one for one in self._backups if one.oldest <= revision < one.revision)
+
+    def _nearest(self, revision: int, damaged: str = "") -> str:
+        """Return the advice for a revision that cannot be read."""
+        before = (one.newest for one in self._before(revision) if one.directory != damaged)
+        after = [one.oldest for one in self._backups if one.directory != damaged]
+        points = (
+            max((point for point in before if point < revision), default=0),
+            min((point for point in (*after, self._cluster_oldest) if point > revision), default=0),
+        )
+        nearest = " or ".join(f"revision {point}" for point in points if point)
+        advice = f"choose the nearest point, {nearest}" if nearest else "pass another --store"
+        return advice + self.other_lineages
+
+    # Files.
+
+    def _from_intact_chain[T](self, revision: int, read: Callable[[Backup], T]) -> T:
+        refusals = []
+        for backup in self._covering(revision):
+            try:
+                return read(backup)
+            except _DamagedError as refusal:
+                refusals.append(refusal)
+                self._report(f"warning: {refusal.reason}")
+        if refusals:
+            raise refusals[0]
+        raise RefusedError(f"no backup has revision {revision}", self._nearest(revision))
+
+    def _chain_changes(self, backup: Backup, until: int) -> Iterator[Change]:
+        """Yield all of a chain up to a revision, so that each key's first change is its state."""
+        yield from self._segment_changes(backup, backup.revision, until)
+        yield from self._full_changes(backup, until)
+
+    def _segment_changes(self, backup: Backup, since: int, until: int) -> Iterator[Change]:
+        if since >= until:
+            return
+        places = self._places[backup.directory]
+        chain = reversed(self._source.chain(backup).segments)
+        segments = [one for one in chain if one.first <= until and one.last > since]
+        unread = [one for one in segments if one.first not in places]
+        with closing(self._source.segments(backup, unread)) as fetched:
+            for segment in segments:
+                if segment.first not in places:
+                    try:
+                        records = read_changes(next(fetched))
+                        rows = [(row, stored) for kind, row, stored in records if kind == KEY_KIND]
+                    except CorruptionError as error:
+                        raise self._damaged_segment(error, backup, segment) from None
+                    places[segment.first] = self._keep([rows], 0)
+                    self._report_slowly(f"  read back to {format_time(segment.begin_ms)}")
+                kept = self._kept(places[segment.first])
+                yield from (change for change in kept if since < change[0] <= until)
+                until = min(until, segment.first - 1)  # segments may overlap
+
+    def _full_changes(self, backup: Backup, until: int) -> Iterator[Change]:
+        places = self._places[backup.directory]
+        if 0 not in places:
+            self._report(f"reading {backup.directory}, a backup of revision {backup.revision}")
+            try:
+                places[0] = self._keep(self._source.rows(backup), backup.revision)
+            except CorruptionError as error:
+                advice = self._nearest(until, backup.directory)
+                raise _DamagedError(f"{error.path}: {error.reason}", advice) from None
+        yield from (change for change in self._kept(places[0]) if change[0] <= until)
+
+    def _keep(self, chunks: Iterable[list[Row]], whole_at: int) -> tuple[Place, ...]:
+        """Store the selected rows of a file. A full backup has all keys of revision `whole_at`."""
+        is_selected, witnesses = self._is_selected, self._witnesses
+        unseen = {key for key, kv in witnesses.items() if kv.mod_revision <= whole_at}
+        places, changes, size_bytes, count = [], [], 0, 0
+        for rows in chunks:
+            for row, stored in rows:
+                key = key_of(stored)
+                if key in witnesses:
+                    self._compare(witnesses[key], main_of(row), stored, unseen)
+                if key and is_selected(key):  # the row of a restore's bump has no key
+                    changes.append((main_of(row), key, b"" if is_tombstone(row) else stored))
+                    size_bytes += len(stored)
+            if size_bytes >= CHUNK_BYTES:
+                places.append(self._file.append(marshal.dumps(changes)))
+                changes, size_bytes = [], 0
+            count += len(rows)
+            if whole_at and monotonic() - self._reported_s >= REPORT_INTERVAL_S:
+                self._report_slowly(f"  read {count} rows")
+        if unseen:
+            raise self._mismatch(witnesses[min(unseen)].mod_revision)
+        if changes:
+            places.append(self._file.append(marshal.dumps(changes)))
+        return tuple(places)
+
+    def _kept(self, places: Sequence[Place]) -> Iterator[Change]:
+        for place in reversed(places):
+            yield from reversed(marshal.loads(self._file.read_at(*place)))
+
+    def _compare(self, witness: KeyValue, revision: int, stored: bytes, unseen: set[bytes]) -> None:
+        """Compare a row with the cluster's key. Of several rows in a revision, the last counts."""
+        if witness.mod_revision < revision <= self._cluster_revision:
+            raise self._mismatch(revision)
+        if revision == witness.mod_revision:
+            (unseen.discard if parse(stored) == witness else unseen.add)(witness.key)
+
+    def _mismatch(self, revision: int) -> RefusedError:
+        reason = f"the backup is not of this cluster: revision {revision} differs"
+        return RefusedError(reason, self._mismatch_advice)
+
+    def _damaged_segment(
+        self, error: CorruptionError, backup: Backup, segment: Segment
+    ) -> RefusedError:
+        intact = max(segment.first - 1, backup.revision)
+        advice = f"choose the nearest point before it, revision {intact}"
+        return _DamagedError(f"{error.path}: {error.reason}", advice)
+
+    def _report_slowly(self, text: str) -> None:
+        if monotonic() - self._reported_s >= REPORT_INTERVAL_S:
+            self._report(text)
+            self._reported_s = monotonic()
+
+
+class _DamagedError(RefusedError):
+    """A file is damaged. Another chain may have the same state."""

@@ -1,0 +1,189 @@
+"""The files behind an archive: a lineage in a backup store, or a snapshot file.
+
+Each file is checked against its SHA-256 before any of it is parsed. Nothing that is decrypted or
+decompressed here is written to the disk, except into a `SealedFile`.
+"""
+
+from __future__ import annotations
+
+from collections import deque
+from collections.abc import Generator, Iterable, Iterator
+from concurrent.futures import Future
+from dataclasses import dataclass
+from functools import lru_cache, partial
+from hashlib import sha256
+from io import BytesIO
+from pathlib import Path
+from typing import BinaryIO, Final, Protocol, cast
+
+from kvorum.datadir.incremental import revision_at, unobserved_since
+from kvorum.datadir.inputs import HASH_BYTES, has_hash, open_input
+from kvorum.datadir.sha import ChecksumVerifier
+from kvorum.errors import ConfigError, CorruptionError
+from kvorum.ops.archive.sealed_database import read_bucket
+from kvorum.ops.backup.catalog.codec import Unpacker
+from kvorum.ops.backup.catalog.fetch import download
+from kvorum.ops.backup.catalog.layout import Backup, Segment, format_time, read_catalog
+from kvorum.ops.backup.catalog.timeline import windows_at
+from kvorum.ops.backup.stores.remote import RemoteStore
+from kvorum.ops.backup.stores.store import DirectoryStore, Store
+from kvorum.ops.errors import OperationError, RefusedError
+from kvorum.ops.keys.sealed import SealedFile
+from kvorum.ops.recovery.point_in_time import RestoreTarget, find_backups
+from kvorum.storage.buckets import KEY
+from kvorum.storage.files import Row
+from kvorum.threads import start_call
+
+FETCHES_MAX: Final = 10
+"""botocore has this many connections, and sshd by default drops further ones that log in."""
+ONE_REQUEST_BYTES: Final = 1 << 20
+"""A smaller segment is fetched in one round trip. To open a file takes another, for its size."""
+LISTED_CHAINS_MAX: Final = 3
+
+
+@dataclass(frozen=True, slots=True)
+class Unpacked:
+    """A segment in memory, for the readers of `kvorum.datadir.incremental`."""
+
+    name: str
+    content: bytes
+
+    def open(self, mode: str, /) -> BinaryIO:
+        return BytesIO(self.content)
+
+    def __str__(self) -> str:
+        return self.name
+
+
+class Source(Protocol):
+    """Its reads raise CorruptionError for a damaged file."""
+
+    def chain(self, backup: Backup) -> Backup:
+        """Return a backup with all its segments."""
+        ...
+
+    def rows(self, backup: Backup) -> Iterator[list[Row]]:
+        """Yield the rows of a full backup's keys, oldest first."""
+        ...
+
+    def segments(self, backup: Backup, segments: Iterable[Segment]) -> Generator[Unpacked]: ...
+
+    def revision_at(self, time_ms: int, flag: str) -> int:
+        """Return the revision at a time, or refuse in the name of the flag that gave it."""
+        ...
+
+
+class StoredLineage:
+    """A `Source` in a backup store."""
+
+    def __init__(self, store: Store, lineage: str, unpacker: Unpacker) -> None:
+        self._store, self._lineage, self._unpacker = store, lineage, unpacker
+        self._list = lru_cache(LISTED_CHAINS_MAX)(self._read_chain)
+
+    def chain(self, backup: Backup) -> Backup:
+        return self._list(backup.directory)
+
+    def _read_chain(self, directory: str) -> Backup:
+        catalog = read_catalog(self._store, [directory])
+        if not catalog.backups:
+            reason = catalog.read_error or f"{directory} has just been removed"
+            raise OperationError(f"{reason}; run the command again")
+        return catalog.backups[0]
+
+    def rows(self, backup: Backup) -> Iterator[list[Row]]:
+        name = f"{backup.directory}/{backup.file}"
+        with SealedFile() as database:
+            with SealedFile() as packed:
+                download(self._store, name, backup.sha256, cast(BinaryIO, packed))
+                self._unpacker.unpack(name, cast(BinaryIO, packed), cast(BinaryIO, database))
+            yield from read_bucket(name, database, KEY.name)
+
+    def segments(self, backup: Backup, segments: Iterable[Segment]) -> Generator[Unpacked]:
+        for name, packed in self._fetch_ahead(backup, segments):
+            content = BytesIO()
+            self._unpacker.unpack(name, BytesIO(packed), content)
+            yield Unpacked(name, content.getvalue())
+
+    def _fetch_ahead(
+        self, backup: Backup, segments: Iterable[Segment]
+    ) -> Iterator[tuple[str, bytes]]:
+        if isinstance(self._store, DirectoryStore):
+            yield from (self._fetch(backup, segment) for segment in segments)
+            return
+        running: deque[Future[tuple[str, bytes]]] = deque()
+        for segment in segments:
+            running.append(start_call(partial(self._fetch, backup, segment)))
+            if len(running) == FETCHES_MAX:
+                yield running.popleft().result()
+        yield from (fetch.result() for fetch in running)
+
+    def _fetch(self, backup: Backup, segment: Segment) -> tuple[str, bytes]:
+        name = f"{backup.directory}/{segment.name}"
+        if isinstance(self._store, RemoteStore):
+            head = self._store.read_head(name, ONE_REQUEST_BYTES)
+            if sha256(head).hexdigest().startswith(segment.sha256):
+                return name, head
+        packed = BytesIO()
+        download(self._store, name, segment.sha256, packed)
+        return name, packed.getvalue()
+
+    def revision_at(self, time_ms: int, flag: str) -> int:
+        target = RestoreTarget(time_ms=time_ms, lineage=self._lineage)
+        try:
+            backup = find_backups(self._store, target)[1][0]
+        except ConfigError as error:
+            text = str(error).replace("--to-time", flag)
+            raise RefusedError(text.replace("--to-revision=", "revision "), "") from None
+        if not (windows := windows_at([backup], time_ms)):
+            return backup.newest
+        (revision, highest), segment = windows[-1].bounds(time_ms), windows[-1].segment_at(time_ms)
+        if segment is None or revision == highest:
+            return revision
+        (unpacked,) = self.segments(backup, [segment])
+        revision = max(revision_at(unpacked, time_ms), revision)
+        if (known_ms := unobserved_since(unpacked, revision, time_ms)) is not None:
+            raise RefusedError(
+                f"the backup service was disconnected from the cluster at {format_time(time_ms)},"
+                f" so the times of the revisions after {revision} are unknown",
+                f"pass {flag}={format_time(known_ms)}, or a revision",
+            )
+        return revision
+
+
+@dataclass(frozen=True, slots=True)
+class SnapshotFile:
+    """A `Source` that is like a full backup without segments, and without a time."""
+
+    path: Path
+
+    def chain(self, backup: Backup) -> Backup:
+        return backup
+
+    def rows(self, backup: Backup) -> Iterator[list[Row]]:
+        with open_input(self.path) as database:
+            yield from database.rows(KEY.name)
+
+    def segments(self, backup: Backup, segments: Iterable[Segment]) -> Generator[Unpacked]:
+        yield from ()
+
+    def revision_at(self, time_ms: int, flag: str) -> int:
+        raise ConfigError(f"a snapshot file has no times; leave out {flag}, or pass a revision")
+
+    def verify(self) -> None:
+        """Check its SHA-256, or without one its pages. Raises CorruptionError."""
+        if has_hash(self.path):
+            with ChecksumVerifier(self.path, skip_last=HASH_BYTES) as checksum:
+                try:
+                    checksum.check()
+                except ConfigError:
+                    reason = "the file is damaged (SHA-256 mismatch)"
+                    raise CorruptionError(self.path, None, reason) from None
+            return
+        with open_input(self.path) as database:
+            if problems := database.check():
+                raise CorruptionError(self.path, None, "; ".join(problems))
+
+
+def damaged_error(error: CorruptionError, instead: str) -> RefusedError:
+    """Replace a restore's advice."""
+    return RefusedError(f"{error.path}: {error.reason}", instead)

@@ -1,0 +1,191 @@
+"""The history of keys: what the cluster still has, and behind its compaction an archive's."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import AsyncGenerator, Callable, Mapping
+from contextlib import aclosing
+from dataclasses import dataclass
+from functools import partial
+from itertools import batched
+from typing import TYPE_CHECKING
+
+from kvorum.client import Client
+from kvorum.errors import CompactedError
+from kvorum.ops.errors import ProgressCallback
+from kvorum.ops.keys.pager import PAGE_KEYS, Range
+from kvorum.ops.keys.reader import FIRST_REVISION, changes, oldest_revision, read, read_keys
+from kvorum.ops.keys.replay_cost import warn_of_replay
+from kvorum.proto.kv_pb2 import Event, KeyValue
+from kvorum.threads import start_call
+
+if TYPE_CHECKING:
+    from kvorum.ops.archive.archive import Archive
+
+
+@dataclass(frozen=True, slots=True)
+class Gap:
+    """The changes in the revisions `(low, high]` are unknown. The state at `low` is known.
+
+    If `low` is 0, the history ends here.
+    """
+
+    low: int
+    high: int
+
+    @property
+    def is_one_step(self) -> bool:
+        """Whether it is one revision, which the states on both sides then show."""
+        return self.low > 0 and self.high == self.low + 1
+
+    def __str__(self) -> str:
+        if self.is_one_step:
+            return f"revision {self.high}"
+        return f"the revisions {self.low + 1} to {self.high}"
+
+
+async def in_thread[T](work: Callable[..., T], *arguments: object) -> T:
+    """Read an archive while the client keeps its connection. A hung store blocks no exit."""
+    return await asyncio.wrap_future(start_call(partial(work, *arguments)))
+
+
+@dataclass(frozen=True, slots=True)
+class History:
+    """Reads keys at any revision. With a foreign archive, all revisions are that archive's.
+
+    For a revision that it lacks, a method raises CompactedError, or with an archive RefusedError.
+    """
+
+    client: Client
+    archive: Archive | None = None
+    warn: ProgressCallback | None = None
+    """Is told before a replay that burdens the cluster."""
+
+    @property
+    def is_foreign(self) -> bool:
+        return self.archive is not None and self.archive.is_foreign
+
+    @property
+    def named_revision(self) -> int:
+        """The last revision of a file or lineage that the user has named to copy from; else 0."""
+        archive = self.archive
+        return archive.newest if archive and (archive.is_file or archive.is_foreign) else 0
+
+    async def newest(self, keys: Range) -> int:
+        if self.archive and self.is_foreign:
+            return self.archive.newest
+        return (await self.client.kv.get(keys[0], count_only=True)).header.revision
+
+    async def read(
+        self, keys: Range, revision: int, *, keys_only: bool = False
+    ) -> AsyncGenerator[KeyValue]:
+        """Yield the keys of a range at a revision, in order."""
+        start = b""
+        if not self.is_foreign:
+            try:
+                async for kv in read(self.client, keys, revision, keys_only=keys_only):
+                    start = kv.key + b"\0"
+                    yield kv
+                return
+            except CompactedError:
+                if self.archive is None:
+                    raise
+        assert self.archive is not None
+        for kv in await in_thread(self.archive.read, keys, revision):
+            if kv.key >= start:
+                yield kv
+
+    async def values_at(
+        self, revisions: Mapping[bytes, int], *, may_lack: bool = False
+    ) -> AsyncGenerator[KeyValue]:
+        """Yield keys in any order, each at its own revision, if it existed then.
+
+        With `may_lack`, a key whose revision is not in the history is left out too.
+        """
+        if not revisions:
+            return
+        stored = dict(revisions)
+        if not self.is_foreign:
+            oldest = await oldest_revision(self.client, (min(revisions), b""))
+            live = sorted(key for key, revision in revisions.items() if revision >= oldest)
+            for some in batched(live, PAGE_KEYS, strict=False):
+                found = await read_keys(self.client, {key: stored.pop(key) for key in some})
+                for kv in filter(None, found.values()):
+                    yield kv
+        if (archive := self.archive) is None:
+            if stored and not may_lack:
+                raise CompactedError
+            return
+        if may_lack:
+            covered: set[int] = await in_thread(set, filter(archive.covers, set(stored.values())))
+            stored = {key: revision for key, revision in stored.items() if revision in covered}
+        for kv in await in_thread(archive.values_at, stored):
+            yield kv
+
+    async def versions(
+        self, key: bytes, until: int, since: int = 0
+    ) -> AsyncGenerator[KeyValue | Gap]:
+        """Yield a key's versions from the revision `until` backwards. A deletion has version 0.
+
+        Each value leads to the one before it. Only a deletion has to be searched for, which the
+        archive does back to the revision `since`.
+        """
+        at, is_absent = until, False
+        if not self.is_foreign:
+            oldest = await oldest_revision(self.client, (key, b""))
+            if at >= oldest:
+                at, is_absent = oldest, True
+                async with aclosing(self._uncompacted_versions(key, oldest, until)) as kvs:
+                    async for kv in kvs:
+                        at, is_absent = min(kv.mod_revision - 1, oldest), kv.version == 1
+                        yield kv
+        while at > FIRST_REVISION:
+            if self.archive is None:
+                yield Gap(0, at)
+                return
+            found = await in_thread(_find_version, self.archive, key, since, at, is_absent)
+            if found is None:
+                return
+            yield found
+            if isinstance(found, Gap):
+                at, is_absent = found.low, False
+            else:
+                at, is_absent = found.mod_revision - 1, found.version == 1
+
+    async def _uncompacted_versions(
+        self, key: bytes, oldest: int, at: int
+    ) -> AsyncGenerator[KeyValue]:
+        deletions: list[int] | None = None
+        while at >= oldest:
+            if kvs := (await self.client.kv.get(key, revision=at)).kvs:
+                kv = kvs[0]
+            else:
+                if deletions is None:  # only a replay finds them
+                    await warn_of_replay(self.client, (key, b""), self.warn)
+                    events = changes(self.client, (key, b""), oldest, at)
+                    deletions = [e.kv.mod_revision async for e in events if e.type == Event.DELETE]
+                if not deletions:
+                    return
+                kv = KeyValue(key=key, mod_revision=deletions.pop())
+            yield kv
+            at = kv.mod_revision - 1
+
+
+def _find_version(
+    archive: Archive, key: bytes, since: int, at: int, is_absent: bool
+) -> KeyValue | Gap | None:
+    """Return a key's last version up to a revision, or the gap before it; None if there is none."""
+    if not is_absent:
+        if not archive.covers(at):
+            return Gap(archive.nearest_before(at), at)
+        for kv in archive.values_at({key: at}):
+            return kv
+    for change in archive.changes(since, at):
+        if not isinstance(change, Gap):
+            if change[1] == key:
+                return KeyValue(key=key, mod_revision=change[0])
+        elif not change.is_one_step:
+            return change
+        elif archive.values_at({key: change.low}):
+            return KeyValue(key=key, mod_revision=change.high)
+    return Gap(0, min(since, at)) if since > FIRST_REVISION else None
