@@ -19,6 +19,7 @@ from kvorum.ops.backup.catalog.layout import format_time
 from kvorum.ops.backup.stores.store import open_store
 from kvorum.proto.rpc_pb2 import DeleteRangeRequest
 from tests.runbook.object_server import object_server
+from tests.runbook.remote_stores import sftp_server
 from tests.support.backups import backup_service, backups_of, newest_of
 from tests.support.calls import Calls
 from tests.support.cluster import start_member
@@ -181,19 +182,25 @@ def test_damaged_file_is_refused_with_the_nearest_point_that_works(site, tmp_pat
     file.write_bytes(site.snapshot.read_bytes()[:-32])
     assert "--skip-check=checksum" in site.refusal("undelete", "/a/1", store=file)
     assert site.restored("/a/1", "--skip-check=checksum", store=file) == [3]
+    packed = kvorum("keys", "undelete", "/a/1", *site.flags(next(site.store.glob("*/full.*"))))
+    assert (packed.returncode, "an encrypted file" in packed.stderr) == (WRONG_USE, True)
 
 
-def test_no_decrypted_byte_is_in_a_file_even_after_a_kill(site, tmp_path):
+def test_no_decrypted_byte_is_in_a_file_or_behind_a_port_even_after_a_kill(site, tmp_path):
     """The command waits at its output, which nobody reads, while it still has its files open."""
     words = "keys", "rollback", "/a/", "--to-revision=11", "--no-delete", "--dry-run"
     (temp := tmp_path / "temp").mkdir()
     command, env = (*KVORUM, *words, "--output=json", *site.flags()), {"TMPDIR": str(temp)}
     with start_program(*command, env=env, stdout=subprocess.PIPE) as process:
         assert process.stdout.read(1) == b"{"
-        files = Path(f"/proc/{process.pid}/fd").iterdir()
+        files = [*Path(f"/proc/{process.pid}/fd").iterdir()]
         contents = [one.read_bytes() for one in files if os.readlink(one).startswith(str(temp))]
         assert sum(map(len, contents)) > 9_000_000
         assert not any(SECRET in content for content in contents)
+        sockets = [line.split() for line in Path("/proc/net/tcp").read_text().splitlines()]
+        listening = {f"socket:[{fields[9]}]" for fields in sockets if fields[3] == "0A"}
+        assert listening
+        assert listening.isdisjoint(map(os.readlink, files))
     assert not [*temp.iterdir()]
 
 
@@ -227,6 +234,15 @@ def test_undelete_reads_an_object_store(site):
         }
         words = "keys", "undelete", "/a/", "--prefix", "--since=1h", "--dry-run"
         assert answer_of(*words, *site.flags("s3://backups/etcd"), env=env)["created"] == 10
+
+
+@pytest.mark.extended
+@needs("paramiko")
+def test_undelete_reads_an_sftp_store(site, tmp_path):
+    with sftp_server(tmp_path) as (url, env, _):
+        shutil.copytree(site.store, tmp_path / "store", dirs_exist_ok=True)
+        words = "keys", "undelete", "/a/", "--prefix", "--since=1h", "--dry-run"
+        assert answer_of(*words, *site.flags(url), env=env)["created"] == 10
 
 
 def test_long_search_shows_its_progress(site, monkeypatch):

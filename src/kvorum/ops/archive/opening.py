@@ -147,14 +147,14 @@ async def _open_file(
         raise ConfigError(f"a snapshot file has one lineage: pass --lineage={FILE_LINEAGE}")
     if request.identities:
         raise ConfigError("--age-identity is for a store; a snapshot file is not encrypted")
-    if not has_hash(path):
-        reason = f"{path} has no checksum, so it is a copy of member/snap/db, or was cut short"
-        instead = "pass a snapshot file, or the directory of a store"
-        checks.refuse(CHECKSUM_CHECK, reason, instead, "If it was copied from a stopped member")
     source = SnapshotFile(path)
     try:
-        await to_daemon_thread(source.verify)
         backup, members, last = await to_daemon_thread(_describe_file, path)
+        if not has_hash(path):
+            reason = f"{path} has no checksum, so it is a copy of member/snap/db, or was cut short"
+            skip_if = "If it was copied from a stopped member"
+            checks.refuse(CHECKSUM_CHECK, reason, "pass a snapshot file", skip_if)
+        await to_daemon_thread(source.verify)
     except CorruptionError as error:
         raise damaged_error(error, "pass another --store") from None
     cluster = None
