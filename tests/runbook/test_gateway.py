@@ -77,3 +77,19 @@ def test_keys_busy_counts_gateway_writes() -> None:
             wait([looking], timeout=0.05)
         (key,) = looking.result()["keys"]
         assert (key["name"], key["writes"] > 0) == ("/by/json", True)
+
+
+def test_large_json_body_means_the_same_as_a_small_one():
+    calls = {
+        "role/add": {"name": "r"},
+        "role/grant": {"name": "r", "perm": {"key": "YQ=="}},
+        "user/add": {"name": "u", "password": "p"},
+        "user/changepw": {"name": "u", "password": "q"},
+        "user/grant": {"user": "u", "role": "r"},
+        "user/get": {"name": "u"},
+    }
+    with start_server() as member:
+        for path, body in calls.items():
+            response = member.request(f"/v3/auth/{path}", json.dumps(body) + " " * 40_000)
+            assert response.status == 200, response.text
+        assert json.loads(response.text)["roles"] == ["r"]

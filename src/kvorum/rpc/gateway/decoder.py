@@ -21,6 +21,7 @@ from google.protobuf.message import Error as ProtobufError
 
 from kvorum.children import module_command, module_environment
 from kvorum.errors import Code, StatusError, UnavailableError
+from kvorum.proto.rpc_pb2 import TxnRequest
 from kvorum.proto.versions import Version
 from kvorum.rpc.gateway.body import read_body
 from kvorum.rpc.gateway.dialect import Dialect
@@ -107,9 +108,9 @@ class Decoder:
         """
         return asyncio.create_task(self._decode_in_worker(kind, body), name="kvorum-json-decode")
 
-    async def parse(self, kind: Any, raw: bytes) -> Any:
+    async def parse_txn(self, raw: bytes) -> Any:
         """Do what `from_protobuf` does, in steps if it may take long."""
-        audit = self._audit
+        audit, kind = self._audit, TxnRequest
         if not (is_large_txn(kind, raw) or (audit is not None and audit.delays(kind, raw))):
             return from_protobuf(kind, raw)
         try:

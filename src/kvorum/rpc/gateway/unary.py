@@ -7,6 +7,7 @@ from collections.abc import Awaitable
 from typing import TYPE_CHECKING, Any, Final
 
 from kvorum.errors import Code, DeadlineError, StatusError, WireError
+from kvorum.proto.rpc_pb2 import TxnRequest
 from kvorum.rpc.audit.unary import audited_unary
 from kvorum.rpc.gateway.body import Body
 from kvorum.rpc.gateway.decoder import from_protobuf, is_cheap
@@ -88,7 +89,8 @@ class UnaryRequest:
     async def _decode_later(self, body: bytes) -> tuple[bytes, Any]:
         kind, decoder = self._route.request, self._gateway.decoder
         raw = await decoder.decode_later(kind, body)
-        return raw, await decoder.parse(kind, raw)
+        # Only a transaction needs steps. Another method may have a class of its own for `raw`.
+        return raw, await decoder.parse_txn(raw) if kind is TxnRequest else None
 
     def _decoded(self, future: asyncio.Future[Any]) -> None:
         if self._is_done or future.cancelled() or future.exception() is not None:

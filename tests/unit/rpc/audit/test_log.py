@@ -180,9 +180,7 @@ async def test_only_long_txns_wait_for_a_full_backlog(route: str) -> None:
     assert not told.log.delays(PutRequest, raw)
     decoder = Decoder(Version(3, 6), len(raw), told.log)
     parsing = asyncio.ensure_future(
-        parse_txn(raw, FairSemaphore(1), told.log)
-        if route == "grpc"
-        else decoder.parse(TxnRequest, raw)
+        parse_txn(raw, FairSemaphore(1), told.log) if route == "grpc" else decoder.parse_txn(raw)
     )
     for _ in range(1000):
         await asyncio.sleep(0)

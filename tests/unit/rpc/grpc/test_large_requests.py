@@ -179,10 +179,11 @@ async def test_observers_get_the_request_that_was_parsed_in_steps(steps: Mock) -
     assert calls[0].request() is steps.call_args.args[0]
 
 
-async def test_gateway_parses_in_steps(steps: Mock) -> None:
-    raw = RangeRequest(key=b"k" * 20).SerializeToString()
+async def test_gateway_parses_in_steps(steps: Mock, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(large_requests, "TxnRequest", TxnRequest)
+    raw = TxnRequest(compare=[{"key": b"k" * 20}]).SerializeToString()
     decoder = Decoder(Version(3, 6), len(raw))
-    assert (await decoder.parse(RangeRequest, raw)).key == b"k" * 20
+    assert (await decoder.parse_txn(raw)).compare[0].key == b"k" * 20
     with pytest.raises(StatusError, match=TOO_DEEP):
-        await decoder.parse(RangeRequest, raw[:-1])
+        await decoder.parse_txn(raw[:-1])
     assert steps.call_count == 2
