@@ -1,11 +1,12 @@
 """Members that apply what RBAC forbids: unpatched stock, and Kvorum 0.4.0."""
 
 import json
+from types import SimpleNamespace
 
 import pytest
 
 from kvorum.ops.http_probes import probe_member
-from kvorum.ops.unpatched_members import STRICT_METRIC
+from kvorum.ops.unpatched_members import STRICT_METRIC, find_leaking
 from tests.support.cluster import command_of, start_cluster, start_member
 from tests.support.ops_cli import kvorum
 from tests.support.random_requests import PASSWORD, Connection, Refused
@@ -47,13 +48,29 @@ def test_unpatched_stock_blocks_a_migration_only_with_limited_users(kind, patche
         assert run(server, "migrate", "--dry-run").returncode == 0
 
 
+@pytest.mark.parametrize(
+    ("version", "metrics", "fixed_in"),
+    [
+        ("3.4.45", "\netcd_", ["etcd 3.5.37"]),
+        ("3.6.17", "\netcd_", ["etcd 3.6.18"]),
+        ("3.7.4", "\netcd_", ["etcd 3.7.5"]),
+        ("3.6.18", "\netcd_", []),
+        ("3.6.16", "\nkvorum_", []),
+    ],
+)
+def test_stock_releases_with_the_read_bypass_are_named(version, metrics, fixed_in):
+    member = SimpleNamespace(id=1, label="m1", status=SimpleNamespace(version=version))
+    found = find_leaking(SimpleNamespace(members=[member]), {1: SimpleNamespace(metrics=metrics)})
+    assert [one.fixed_in for one in found] == fixed_in
+
+
 def test_write_that_unpatched_stock_acknowledges_is_denied_logged_and_counted():
     with start_cluster(("stock3.5.1", "kvorum3.5"), flags=[CHEAP]) as cluster:
         stock, ours = cluster.members
         cluster.wait_version(1, "3.5")
         with Connection(stock) as member:
             member.enable_auth(GRANTS)
-            assert named_by_doctor(stock) == [("m1", "etcd 3.5.1")]
+            assert named_by_doctor(stock) == [("m1", "etcd 3.5.1")] * 2  # it also leaks keys
             binary = f"--binary={command_of('stock3.5.1')[0][0]}"
             back = run(stock, "migrate", "--to=etcd", "--local", binary, "--dry-run")
             assert "blocker: --binary (etcd 3.5.1)" in back.stderr

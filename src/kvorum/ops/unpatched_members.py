@@ -5,12 +5,14 @@ CVE-2026-44283 it overlooked nested transactions, and the lease and `prev_kv` of
 transaction. Kvorum up to 0.4.0 did the same below cluster version 3.6. Such an *unpatched* member
 applies an entry that a strict one denies, so the two diverge.
 
-Source: etcd's changelogs of 3.4.44, 3.5.30 and 3.6.11.
+Later releases of stock still let a user read beyond its permissions, which makes nothing diverge.
+
+Source: etcd's changelogs of 3.4.44, 3.5.30, 3.6.11, 3.5.37, 3.6.18 and 3.7.5.
 """
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from typing import Final, NamedTuple
 
@@ -34,6 +36,13 @@ RBAC: Final = "rbac"
 """The name of the check, for --skip-check."""
 PATCHED: Final = (Version(3, 4, 44), Version(3, 5, 30), Version(3, 6, 11))
 """The first releases with both fixes. 3.2 and 3.3 have none, and 3.7 has always had them."""
+READS_PATCHED: Final = (Version(3, 5, 37), Version(3, 6, 18), Version(3, 7, 5))
+"""The first releases without the read bypass, which Kvorum never had."""
+DIVERGES: Final = (
+    "applies transactions that a user's roles forbid, and then diverges from patched members"
+    " (CVE-2026-33343, CVE-2026-44283)"
+)
+LEAKS: Final = "lets a user who may read one key read all keys after it (etcd PR 22867)"
 KVORUM_ALWAYS_STRICT_SINCE: Final = Version(3, 6)
 STRICT_METRIC: Final = "kvorum_auth_strict_denials_total"
 """Only the strict releases of Kvorum have it. The version in Status is the emulated one."""
@@ -48,13 +57,11 @@ class Unpatched(NamedTuple):
     fixed_in: str
     doubt: str = ""
     """What could not be checked."""
+    flaw: str = DIVERGES
 
     @property
     def problem(self) -> str:
-        text = (
-            f"{self.release} applies transactions that a user's roles forbid, and then diverges"
-            " from patched members (CVE-2026-33343, CVE-2026-44283)"
-        )
+        text = f"{self.release} {self.flaw}"
         return f"{self.doubt}; {text}" if self.doubt else text
 
     @property
@@ -62,9 +69,9 @@ class Unpatched(NamedTuple):
         return f"Upgrade it to {self.fixed_in} or later"
 
 
-def patched_release(version: Version) -> Version | None:
-    """Return the stock release to upgrade to, or None if `version` has both fixes."""
-    patched = next((one for one in PATCHED if one.cluster >= version.cluster), version)
+def patched_release(version: Version, firsts: Sequence[Version] = PATCHED) -> Version | None:
+    """Return the stock release to upgrade to, or None if `version` has the fixes of `firsts`."""
+    patched = next((one for one in firsts if one.cluster >= version.cluster), version)
     return patched if version < patched else None
 
 
@@ -81,6 +88,19 @@ async def find_unpatched(
     for member in view.members:
         if member.id in probes and STRICT_METRIC not in probes[member.id].values:
             found += await _classify(client, view, member, probes[member.id].metrics)
+    return found
+
+
+def find_leaking(view: ClusterView, probes: Mapping[int, HttpProbe]) -> list[Unpatched]:
+    """Return the members with the read bypass, among those whose metrics show stock etcd."""
+    found = []
+    for member in view.members:
+        metrics = probes[member.id].metrics if member.id in probes else ""
+        if member.status is not None and metrics and "\nkvorum_" not in metrics:
+            version = parse_version(member.status.version)
+            if fixed := patched_release(version, READS_PATCHED):
+                releases = f"etcd {version}", f"etcd {fixed}"
+                found.append(Unpatched(member.label, STOCK, *releases, flaw=LEAKS))
     return found
 
 

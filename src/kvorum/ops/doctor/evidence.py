@@ -22,7 +22,7 @@ from kvorum.ops.errors import RefusedError
 from kvorum.ops.http_probes import HttpProbe, presented_certificate, probe_member
 from kvorum.ops.keys.busy import Busiest, find_busiest
 from kvorum.ops.member_reads import read_revision
-from kvorum.ops.unpatched_members import Unpatched, exposed, find_unpatched
+from kvorum.ops.unpatched_members import Unpatched, exposed, find_leaking, find_unpatched
 from kvorum.ops.upgrade.process_lookup import find_process
 from kvorum.ops.upgrade.settings import Setting, forcing_setting, settings_of
 from kvorum.ops.verify.comparison import Comparison, compare_members
@@ -99,6 +99,7 @@ async def collect_evidence(
         url: cert if isinstance(cert, str) else cert.valid_until for url, cert in presented.items()
     }
     settings = {member.id: _settings(view, member, probes[member.id]) for member in reached}
+    unpatched = [*await find_unpatched(client, view, probes), *find_leaking(view, probes)]
     return Evidence(
         view=view,
         probes=probes,
@@ -110,7 +111,7 @@ async def collect_evidence(
         busiest=await _busiest(client, view, busy_s) if busy_s else NOT_REQUESTED,
         busy_s=busy_s,
         peer_certificates=certificates,
-        unpatched=await exposed(client, view, await find_unpatched(client, view, probes)),
+        unpatched=await exposed(client, view, unpatched),
         accepts_token=await probe_token(client, view) if view.leader_id else {},
         forced=[one.label for one in reached if _is_forced(probes[one.id], settings[one.id])],
         peer_urls=await check_peer_urls(view, probes, certificates, tls, verify=verify),
