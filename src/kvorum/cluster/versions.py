@@ -12,7 +12,7 @@ from typing import Final
 
 from kvorum.errors import KvorumError
 from kvorum.proto.capabilities import DOWNGRADE
-from kvorum.proto.versions import MIN_CLUSTER_VERSION, Version
+from kvorum.proto.versions import MIN_CLUSTER_VERSION, NEWEST_STOCK, Version
 
 LOWERED_FIRST_SINCE: Final = Version(3, 6)
 """Since this version the cluster version drops as soon as a downgrade is enabled.
@@ -78,11 +78,12 @@ def check_not_downgraded(
         downgrade_target: the target of the enabled downgrade, whose members may already run.
 
     Raises:
-        DowngradeError: with stock's text.
+        DowngradeError: with stock's text, and the flag that would serve.
     """
     if cluster is None or server.cluster >= cluster or server.cluster == downgrade_target:
         return
+    advice = f"; pass --emulated-version={cluster.short}" if cluster <= NEWEST_STOCK else ""
     raise DowngradeError(
         "invalid downgrade; server version is lower than determined cluster version "
-        f"(current server version {server}, determined cluster version {cluster.short})"
+        f"(current server version {server}, determined cluster version {cluster.short}){advice}"
     )

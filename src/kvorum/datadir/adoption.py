@@ -30,6 +30,7 @@ from kvorum.datadir.stored_state import (
     missing_wal_error,
     newest_snapshot,
     remove_temp_files,
+    start_after,
     storage_version,
 )
 from kvorum.durable import fsync_directory, fsync_file
@@ -58,7 +59,7 @@ from kvorum.storage.bulk import check_buckets
 from kvorum.storage.dirlock import FileLock
 from kvorum.storage.files import Row
 from kvorum.storage.new_database import open_private
-from kvorum.wal import SnapshotFiles, WalSnapshot, read_wal
+from kvorum.wal import SnapshotFiles, read_wal
 from kvorum.wal.segments import list_segments
 
 
@@ -214,9 +215,7 @@ def _plan(
     """Validate the whole directory, and compute the rows that must change."""
     check_buckets(source)
     index = index_of(source.get(META.name, CONSISTENT_INDEX), source.path)
-    start = WalSnapshot()
-    if snapshot is not None:
-        start = WalSnapshot(snapshot.metadata.index, snapshot.metadata.term)
+    start = start_after(snapshot)
     cluster_id, entries = 0, list[Entry]()
     if has_wal:
         contents = read_wal(options.wal_dir, start)

@@ -33,6 +33,7 @@ from kvorum.datadir.stored_state import (
     index_of,
     missing_wal_error,
     newest_snapshot,
+    start_after,
     storage_version,
 )
 from kvorum.datadir.wal_version import V3_5, V3_6, min_etcd_version
@@ -117,9 +118,7 @@ def open_parts(source: DatabaseFile, snap_dir: Path, wal_dir: Path) -> OpenedPar
         raise missing_wal_error(wal_dir)
     files = SnapshotFiles(snap_dir)
     snapshot = newest_snapshot(wal_dir, files)
-    start = WalSnapshot()
-    if snapshot is not None:
-        start = WalSnapshot(snapshot.metadata.index, snapshot.metadata.term)
+    start = start_after(snapshot)
     index = index_of(source.get(META.name, CONSISTENT_INDEX), source.path)
     rows = MemoryBuckets()
     for bucket in (MEMBERS, MEMBERS_REMOVED, CLUSTER):

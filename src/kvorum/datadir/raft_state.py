@@ -1,6 +1,6 @@
 """The membership and the position at the end of a data directory's Raft log.
 
-It reads only the Raft snapshot and the WAL, and changes nothing. So the member may be running, be
+It needs only the Raft snapshot and the WAL, and changes nothing. So the member may be running, be
 stock etcd, or have no database yet. It keeps no request, because a Pod's supervisor shares its
 memory limit with a member that holds them all.
 """
@@ -17,6 +17,7 @@ from kvorum.cluster.member import Member
 from kvorum.cluster.members import Cluster
 from kvorum.cluster.store import MembershipStore
 from kvorum.datadir.stock_membership import MemoryBuckets
+from kvorum.datadir.stored_state import recorded_snapshot, start_after
 from kvorum.errors import CorruptionError, DecodeError, WireError
 from kvorum.proto.raftpb import ConfChange, EntryType, Snapshot
 from kvorum.wal import WalContents, WalSnapshot, read_snapshot
@@ -57,4 +58,5 @@ def _read_log(member_dir: Path) -> tuple[Snapshot | None, WalContents]:
             log = read_wal_outline(member_dir / "wal", start)
             if start.index <= log.hard_state.commit:
                 return snapshot, log
-    return None, read_wal_outline(member_dir / "wal", WalSnapshot())
+    recorded = recorded_snapshot(member_dir / "wal", member_dir / "snap")
+    return recorded, read_wal_outline(member_dir / "wal", start_after(recorded))

@@ -12,6 +12,7 @@ Source: docs/facts/disk.md, "Stored membership" and "Restored directories".
 
 from __future__ import annotations
 
+from contextlib import suppress
 from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Final
@@ -20,6 +21,7 @@ from kvorum.cluster import v2requests, v2store
 from kvorum.cluster.ids import hex_id
 from kvorum.cluster.members import Cluster
 from kvorum.cluster.store import MembershipStore
+from kvorum.datadir.stored_state import recorded_snapshot, start_after
 from kvorum.datadir.v2data import V2Data
 from kvorum.errors import ConfigError, DecodeError, WireError
 from kvorum.golang.quote import to_text, to_valid
@@ -30,7 +32,8 @@ from kvorum.proto.raftpb import ConfChange, ConfChangeType, ConfState, Entry, En
 from kvorum.proto.versions import Version, parse_version
 from kvorum.storage.buckets import BUCKETS, Bucket
 from kvorum.storage.files import Row
-from kvorum.wal import WalSnapshot, read_snapshot, read_wal, valid_snapshot_entries
+from kvorum.wal import read_snapshot, read_wal, valid_snapshot_entries
+from kvorum.wal.segments import list_segments
 
 _PLAIN: Final = frozenset(b"\x22\x2a\x32\x3a\x42\x4a\x52\x5a")
 """The first bytes of KV, lease and alarm requests (fields 4 to 11), which are nearly all entries.
@@ -150,13 +153,15 @@ def _new_state(cluster_id: int, snapshot: Snapshot | None, rows: MemoryBuckets) 
 
 def read_raft_log(snap_dir: Path, wal_dir: Path) -> tuple[Snapshot | None, list[Entry]]:
     """Return the latest Raft snapshot and the entries after it, without changing a file."""
-    snapshot, start = None, WalSnapshot()
     # `SnapshotFiles` would modify the directory
+    first_index = next((segment.first_index for segment in list_segments(wal_dir)), 0)
     for place in reversed(valid_snapshot_entries(wal_dir)):
-        if (path := snap_dir / f"{place.term:016x}-{place.index:016x}.snap").exists():
-            snapshot, start = read_snapshot(path), place
-            break
-    return snapshot, read_wal(wal_dir, start).entries
+        with suppress(FileNotFoundError, DecodeError):
+            if place.index >= first_index:
+                snapshot = read_snapshot(snap_dir / f"{place.term:016x}-{place.index:016x}.snap")
+                return snapshot, read_wal(wal_dir, place).entries
+    recorded = recorded_snapshot(wal_dir, snap_dir)
+    return recorded, read_wal(wal_dir, start_after(recorded)).entries
 
 
 def _check_configuration(raft: ConfState, members: ConfState) -> None:

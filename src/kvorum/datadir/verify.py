@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import errno
 from collections.abc import Callable
+from contextlib import suppress
 from dataclasses import dataclass, field
 from functools import partial
 from pathlib import Path
@@ -18,6 +19,7 @@ from google.protobuf.message import DecodeError as ProtobufDecodeError
 from kvorum.cluster import v2store
 from kvorum.cluster.ids import hex_id
 from kvorum.datadir.stopped import StoppedMember
+from kvorum.datadir.stored_state import recorded_snapshot
 from kvorum.errors import ConfigError, CorruptionError, DecodeError
 from kvorum.proto.etcdserver_pb2 import Metadata
 from kvorum.proto.raftpb import ConfChange, Entry, EntryType, HardState, Snapshot
@@ -109,8 +111,13 @@ def _attempt[T](act: Callable[[], T], path: Path, report: _Report) -> T | None:
 def _check_snapshots(snap_dir: Path, wal: WalSummary | None, report: _Report) -> Snapshot | None:
     """Check the `.snap` files, and return the one that startup would use."""
     newest: Snapshot | None = None
+    if wal is not None:
+        with suppress(CorruptionError, DecodeError):  # the other checks report that
+            newest = recorded_snapshot(wal.path, snap_dir)
+    # Where the WAL's record is enough, an unreadable file is no loss.
+    report_unreadable = report if newest is None else lambda *_: None
     for path in sorted(snap_dir.glob("*.snap")):
-        snapshot = _attempt(partial(read_snapshot, path), path, report)
+        snapshot = _attempt(partial(read_snapshot, path), path, report_unreadable)
         if snapshot is None:
             continue
         place = snapshot.metadata

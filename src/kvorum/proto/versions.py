@@ -86,9 +86,13 @@ VERSION_NOT_DECIDED = "not_decided"
 def server_version(emulated: str) -> Version:
     """Return the server version that a value of `--emulated-version` reports.
 
+    An empty value is the default.
+
     Raises:
         ConfigError: the value is not one of `EMULATED_MINORS`.
     """
+    if not emulated:
+        return DEFAULT_SERVER_VERSION
     if emulated not in EMULATED_MINORS:
         known = ", ".join(EMULATED_MINORS)
         raise ConfigError(f'unknown emulated version "{emulated}" (known: {known})')

@@ -50,7 +50,7 @@ class SnapshotFiles:
     """The `.snap` files of an existing directory."""
 
     def __init__(self, directory: Path, *, fsync: bool = True) -> None:
-        self._directory = directory
+        self.directory = directory
         self._fsync = fsync
         self.metrics = SnapshotMetrics()
         for path in directory.glob(f"{TEMPORARY_PREFIX}*.snap"):
@@ -64,8 +64,8 @@ class SnapshotFiles:
         """
         metadata = snapshot.metadata
         assert metadata.index > 0, metadata
-        path = self._directory / f"{metadata.term:016x}-{metadata.index:016x}.snap"
-        temporary = self._directory / f"{TEMPORARY_PREFIX}-{path.name}"
+        path = self.directory / f"{metadata.term:016x}-{metadata.index:016x}.snap"
+        temporary = self.directory / f"{TEMPORARY_PREFIX}-{path.name}"
         metrics, started_s = self.metrics, monotonic()
         data = snapshot.encode()
         metrics.encodings_s.observe(monotonic() - started_s)
@@ -84,7 +84,7 @@ class SnapshotFiles:
             temporary.unlink(missing_ok=True)
             raise
         if self._fsync:
-            fsync_directory(self._directory)
+            fsync_directory(self.directory)
         metrics.saves_s.observe(monotonic() - started_s)
         return path
 
@@ -128,7 +128,7 @@ class SnapshotFiles:
 
     def _names(self) -> list[Path]:
         """Return the files, oldest first. Their names sort by age."""
-        paths = self._directory.iterdir()
+        paths = self.directory.iterdir()
         return sorted(path for path in paths if _NAME.fullmatch(path.name))
 
 

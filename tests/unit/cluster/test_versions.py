@@ -34,8 +34,8 @@ def test_emulated_versions_include_the_default() -> None:
         "3.2.31",
         "3.3.15",
         "3.4.33",
-        "3.5.26",
-        "3.6.16",
+        "3.5.37",
+        "3.6.18",
         "3.7.5",
     ]
     assert server_version("3.6") == DEFAULT_SERVER_VERSION

@@ -13,11 +13,13 @@ import pytest
 
 from kvorum.cli.etcd.flags import load
 from kvorum.client import Client
+from kvorum.cluster.versions import DowngradeError
 from kvorum.embed import Member
 from kvorum.logs.logger import NO_LOG
 from kvorum.proto.versions import EMULATED_MINORS, SERVER_VERSIONS, parse_version
 from tests.support.servers import start_server
 from tests.support.stock import require_stock_34
+from tests.support.waiting import async_wait_until
 from tests.unit.embed.test_member import config_of
 
 PREFIXES = {
@@ -103,3 +105,20 @@ def test_defaults_follow_emulated_version(
         [f"--emulated-version={version}", "--snapshot-count=7", "--pre-vote=true"], {}, NO_LOG
     )
     assert (given.snapshot_count, given.pre_vote) == (7, True)
+
+
+async def test_data_of_a_later_version_is_served_at_that_version(tmp_path: Path) -> None:
+    async def versions_after(**more: str) -> tuple[str, str]:
+        async with Member(config_of(tmp_path, unsafe_no_fsync=True, **more)) as member:
+            await async_wait_until(lambda: member.server.state.cluster.version)
+            return member.config.version.short, member.server.state.cluster.version.short
+
+    assert await versions_after() == ("3.6", "3.6")
+    async with Member(config_of(tmp_path, unsafe_no_fsync=True, emulated_version="3.7")) as member:
+        await async_wait_until(lambda: member.server.state.cluster.version.short == "3.7")
+    assert await versions_after() == ("3.7", "3.7")
+    with pytest.raises(DowngradeError, match=r"pass --emulated-version=3\.7"):
+        await versions_after(emulated_version="3.6")
+    async with Member(config_of(tmp_path)) as member, Client(member.client_urls) as client:
+        await client.maintenance.downgrade_enable("3.6")
+    assert (await versions_after())[0] == "3.6"

@@ -7,13 +7,11 @@ from __future__ import annotations
 
 import os
 import sys
-from collections.abc import Iterator
 from enum import StrEnum
 from struct import Struct
 from typing import Final
 
-from kvorum.cluster import v2store
-from kvorum.cluster.store import MembershipReader
+from kvorum.cluster.file_membership import encode_membership
 from kvorum.server.workers.worker import STDOUT, run_worker, watch_input
 from kvorum.storage.bbolt import BoltFile
 from kvorum.storage.buckets import (
@@ -21,10 +19,8 @@ from kvorum.storage.buckets import (
     CONSISTENT_INDEX,
     META,
     TERM,
-    Bucket,
     decode_u64,
 )
-from kvorum.storage.files import Row
 from kvorum.storage.snapshot_stream import SnapshotStream
 
 HEAD: Final = Struct("<QQQII")
@@ -60,29 +56,9 @@ def _write_head(source: BoltFile, size_bytes: int) -> None:
         decode_u64(source.get(META.name, name) or bytes(8)) for name in (CONSISTENT_INDEX, TERM)
     )
     conf_state = source.get(META.name, CONF_STATE) or b"{}"
-    membership = _membership(source)
+    membership = encode_membership(source)
     _write_all(HEAD.pack(size_bytes, index, term, len(conf_state), len(membership)))
     _write_all(conf_state + membership)
-
-
-class _Buckets:
-    """Adapts a database file to `MembershipReader`."""
-
-    def __init__(self, source: BoltFile) -> None:
-        self._source = source
-
-    def get(self, bucket: Bucket, key: bytes, /) -> bytes | None:
-        return self._source.get(bucket.name, key)
-
-    def range(self, bucket: Bucket, start: bytes, end: bytes, /) -> Iterator[Row]:
-        for rows in self._source.rows(bucket.name, start):
-            yield from (row for row in rows if row[0] < end)
-
-
-def _membership(source: BoltFile) -> bytes:
-    """Return the membership as of this view."""
-    store = MembershipReader(_Buckets(source))
-    return v2store.encode(store.members(), store.removed_ids(), store.version())
 
 
 def _write_all(data: bytes) -> None:
