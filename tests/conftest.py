@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 import os
 import resource
 import signal
@@ -10,6 +11,7 @@ import hypothesis
 import pytest
 from hypothesis.internal.conjecture import providers
 
+from kvorum import clock
 from tests.support import forking
 from tests.support.ops_cli import forget_journals
 from tests.support.seeds import SEED
@@ -45,6 +47,9 @@ for name in [name for name in os.environ if name.startswith("ETCDCTL_")]:
     del os.environ[name]
 
 forking.install()
+
+# How reads in this process are divided into steps must not depend on the machine's load.
+clock.READ_STEP_S = math.inf
 
 # Examples depend on the seed alone: not on timing, on earlier runs, or on the constants of the
 # modules that a worker happens to have imported, which Hypothesis has no setting for.

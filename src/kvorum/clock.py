@@ -8,6 +8,9 @@ monotonic_s = time.monotonic
 monotonic_ns = time.monotonic_ns
 cpu_s = time.process_time
 
+READ_STEP_S = 0.002
+"""How long stored values are read without a pause. Each of them may have to come from the disk."""
+
 
 def since_boot_s() -> float:
     """Return a monotonic time that keeps counting during suspend."""
@@ -21,3 +24,8 @@ def unix_ms() -> int:
 
 def let_threads_run() -> None:
     """Allow a GIL switch in a long loop of a compiled module, by running Python code."""
+
+
+def read_deadline_s(steps: int = 1) -> float:
+    """Return when a read that starts now must give way. The call also lets threads run."""
+    return monotonic_s() + steps * READ_STEP_S

@@ -41,7 +41,7 @@ from kvorum.storage.bulk import (
     copy_size,
     is_fresh_copy,
 )
-from kvorum.storage.files import DatabaseFile, Progress
+from kvorum.storage.files import DatabaseFile, Progress, check_rows
 from kvorum.storage.lmdb import LmdbFile
 from kvorum.wal import SnapshotFiles, Wal, WalSnapshot
 from kvorum.wal.segments import SEGMENT_BYTES
@@ -231,6 +231,8 @@ def _write_database(
         log.info("marking revision compacted", revision=main_of(row))
     log.info("Trimming membership information from the backend...")
     if is_fresh_copy(source):
+        for _ in check_rows(source):
+            pass
         copy_file(source, path, progress)
     else:
         copy_database(source, path, progress=progress)

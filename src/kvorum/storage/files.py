@@ -6,7 +6,7 @@ detects the format and validates everything that it reads.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Generator, Iterator
 from pathlib import Path
 from types import TracebackType
 from typing import Final, Protocol, Self
@@ -94,6 +94,13 @@ def open_database(path: Path, *, lock: bool = True) -> DatabaseFile:
         f"{path} is not an etcd database: expected a snapshot, or a copy of member/snap/db"
         f" written by Kvorum or stock etcd; it looks like {_looks_like(head)}"
     )
+
+
+def check_rows(database: DatabaseFile, *, but: bytes = b"") -> Generator[None]:
+    """Read all buckets `but` one, a chunk in each step. Raises CorruptionError."""
+    for name in database.bucket_names():
+        for _ in database.rows(name) if name != but else ():
+            yield
 
 
 def _read_head(path: Path) -> bytes:

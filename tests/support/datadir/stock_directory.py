@@ -36,6 +36,7 @@ from kvorum.storage.buckets import (
 )
 from kvorum.wal import SnapshotFiles, Wal, WalSnapshot
 from tests.support.rows import revision_key
+from tests.support.storage.bbolt.forge import without_checksums
 
 CLUSTER_ID = 0xC1
 OWN = Member(id=0xA1, peer_urls=("http://127.0.0.1:2380",), name="m1")
@@ -54,7 +55,7 @@ def write_bolt(
     """A bbolt file with all of etcd's buckets, and `more` of other names."""
     named = {bucket.name: rows.get(bucket, {}) for bucket in BUCKETS} | dict(more)
     layout = BoltLayout([(name, _source(named[name])) for name in sorted(named)])
-    path.write_bytes(b"".join(layout.chunks()))
+    path.write_bytes(without_checksums(b"".join(layout.chunks())))
 
 
 def _source(rows: Mapping[bytes, bytes]) -> Callable[[], Iterator[list[tuple[bytes, bytes]]]]:

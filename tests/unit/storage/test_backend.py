@@ -78,7 +78,7 @@ def test_row_is_read_while_it_is_being_written(backend: Backend) -> None:
     backend.delete(KEY, b"a")
     backend.put(KEY, b"c", b"3")
     assert not backend.is_settled
-    assert backend.get_many(KEY, [b"a", b"b", b"c", b"d"]) == [None, b"2", b"3", None]
+    assert [backend.get(KEY, key) for key in (b"a", b"b", b"c", b"d")] == [None, b"2", b"3", None]
     assert backend.range(KEY, b"", None) == [(b"b", b"2"), (b"c", b"3")]
     gate.open()
     backend.commit()
@@ -206,7 +206,7 @@ class BackendAgainstDictionary(RuleBasedStateMachine):
     @rule(bucket=some_buckets, wanted=st.lists(keys, max_size=5))
     def read_keys(self, bucket: Bucket, wanted: list[bytes]) -> None:
         expected = [self.model[bucket].get(key) for key in wanted]
-        assert self.backend.get_many(bucket, wanted) == expected
+        assert [self.backend.get(bucket, key) for key in wanted] == expected
         assert [self.backend.get(bucket, key) for key in wanted] == expected
 
     @invariant()
@@ -464,7 +464,7 @@ def test_failed_commit_raises_on_every_later_call(path: Path) -> None:
         lambda: backend.put(KEY, b"b", b"2"),
         lambda: backend.delete(KEY, b"a"),
         lambda: backend.get(KEY, b"a"),
-        lambda: backend.get_many(KEY, [b"a"]),
+        lambda: backend.revisions_within([b"a"], 1),
         lambda: backend.range(KEY, b"", None),
         backend.maybe_commit_nowait,
         backend.commit,

@@ -2,7 +2,8 @@
 
 `format` has the structures, `pages` reads page runs, `tree` walks a bucket, `file` is the public
 reader, `check` verifies a file, and `layout` writes one. `engine` changes one in place, with
-`nodes`, `transaction` and `freelist`.
+`nodes`, `transaction` and `freelist`, and `scrub` checks it meanwhile. `salvage` reads what is
+left of a damaged file.
 """
 
 from kvorum.storage.bbolt.file import BoltFile, is_bolt

@@ -43,7 +43,7 @@ def check_file(pages: Pages, meta: Meta) -> list[str]:
     check = _Check(pages)
     if meta.freelist != NO_FREELIST:
         check.freelist(meta.freelist)
-    for name, value in check.tree(meta.root, BUCKET_FLAG):
+    for name, value in check.tree(meta.root, BUCKET_FLAG, b""):
         check.bucket(meta.root, name, value)
     if meta.freelist != NO_FREELIST:
         check.unreachable()
@@ -100,9 +100,9 @@ class _Check:
             self._report(bad.page_id, bad.reason)
             return
         if page_id:
-            self.tree(page_id, 0)
+            self.tree(page_id, 0, name)
 
-    def tree(self, root: int, element_flag: int) -> list[tuple[bytes, bytes]]:
+    def tree(self, root: int, element_flag: int, bucket: bytes) -> list[tuple[bytes, bytes]]:
         """Check a tree. Returns its rows if they are buckets, which are few."""
         found: list[tuple[bytes, bytes]] = []
         stack: list[tuple[int, bytes, bytes | None, int]] = [(root, b"", None, 0)]
@@ -115,7 +115,7 @@ class _Check:
                 if kind == BRANCH:
                     stack += self._branch(page_id, page, low, high, depth)
                     continue
-                rows = leaf_rows(page_id, page, element_flag, has_values=element_flag != 0)
+                rows = leaf_rows(page_id, page, element_flag, bucket)
                 if rows:
                     check_range(page_id, "leaf", rows[0][0], rows[-1][0], low, high)
                     if element_flag:

@@ -13,7 +13,6 @@ from typing import Final, Self
 from kvorum.errors import ConfigError, CorruptionError
 from kvorum.storage.bbolt.check import check_file
 from kvorum.storage.bbolt.format import (
-    BUCKET_FLAG,
     HEADER_BYTES,
     STAMPED_META_BYTES,
     Meta,
@@ -24,7 +23,6 @@ from kvorum.storage.bbolt.format import (
 from kvorum.storage.bbolt.pages import (
     ADVICE,
     FIRST_DATA_PAGE,
-    SHOWN_BYTES_MAX,
     BadPage,
     Pages,
     Row,
@@ -107,9 +105,9 @@ class BoltFile:
                 yield rows
             return
         try:
-            yield from walk(self._pages, found.root, start, self._owners, found.owner)
+            yield from walk(self._pages, found.root, start, self._owners, found.owner, bucket)
         except BadPage as bad:
-            raise self._damaged(bad, bucket) from bad
+            raise self._pages.damaged(bad, bucket) from bad
 
     def get(self, bucket: bytes, key: bytes) -> bytes | None:
         found = self._buckets.get(bucket)
@@ -118,9 +116,9 @@ class BoltFile:
         if not found.root:
             return find_in(found.inline, key)
         try:
-            return find(self._pages, found.root, key)
+            return find(self._pages, found.root, key, bucket)
         except BadPage as bad:
-            raise self._damaged(bad, bucket) from bad
+            raise self._pages.damaged(bad, bucket) from bad
 
     def last(self, bucket: bytes) -> Row | None:
         found = self._buckets.get(bucket)
@@ -129,9 +127,9 @@ class BoltFile:
         if not found.root:
             return found.inline[-1] if found.inline else None
         try:
-            return last_row(self._pages, found.root)
+            return last_row(self._pages, found.root, bucket)
         except BadPage as bad:
-            raise self._damaged(bad, bucket) from bad
+            raise self._pages.damaged(bad, bucket) from bad
 
     def check(self) -> list[str]:
         """Return all problems of the file, with the texts of bbolt's own check."""
@@ -153,7 +151,7 @@ class BoltFile:
         buckets: dict[bytes, _Bucket] = {}
         root = self.meta.root
         try:
-            for rows in walk(self._pages, root, b"", self._owners, _ROOT_OWNER, BUCKET_FLAG):
+            for rows in walk(self._pages, root, b"", self._owners, _ROOT_OWNER, None):
                 for name, value in rows:
                     page_id, inline = bucket_of(root, name, value)
                     owner = _ROOT_OWNER + 1 + len(buckets)
@@ -161,11 +159,6 @@ class BoltFile:
         except BadPage as bad:
             raise self._pages.damaged(bad) from bad
         return buckets
-
-    def _damaged(self, bad: BadPage, bucket: bytes) -> CorruptionError:
-        name = bucket[:SHOWN_BYTES_MAX].decode(errors="replace")
-        inside = BadPage(bad.page_id, f"{bad.reason} (in bucket {name})")
-        return self._pages.damaged(inside)
 
 
 def is_bolt(path: Path) -> bool:

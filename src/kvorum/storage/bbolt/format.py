@@ -10,7 +10,13 @@ pages (a *run*).
     bucket   (a leaf's value) root page id u64, sequence u64; root 0: a leaf page follows inline
     meta     see `Meta`; then "kvorum", size u8, the stamp in 32 bytes, CRC-32 of meta and stamp
 
-`pos` is relative to its own element.
+`pos` is relative to its own element. So a page may have a gap after its elements, which bbolt
+skips, and drops when it writes the page again. Kvorum puts its checksums there:
+
+    gap      the header's overflow again, u24; a CRC-32C for each row, or one for a whole branch
+
+The first `pos` tells whether a page has the gap. It is 16 * count without one, and ends in two set
+bits with one. So no flipped bit, there or in the count, makes a page pass for the other kind.
 
 Source: docs/facts/disk.md, "bbolt files"; checked against files of 3.4.23 and 3.5.1.
 """
@@ -23,6 +29,8 @@ from mmap import mmap
 from struct import Struct
 from typing import Final
 from zlib import crc32
+
+import google_crc32c
 
 MAGIC: Final = 0xED0CDAED
 VERSION: Final = 2
@@ -55,6 +63,9 @@ INLINE_SHARE: Final = 4
 FILL_SHARE: Final = 0.9
 """The page fill ratio for sequential rows, as etcd sets it."""
 
+FULL_SHARE: Final = 0.92
+"""A leaf that fills this share of its pages is full. No other layout would save a tenth."""
+
 KEYS_PER_PAGE_MIN: Final = 2
 
 PAGE_HEADER = Struct("<QHHI")
@@ -68,9 +79,21 @@ Numbers = tuple[int, int, int, int]
 read_header: Final[Callable[[bytes | mmap, int], Numbers]] = PAGE_HEADER.unpack_from
 read_element: Final[Callable[[bytes | mmap, int], Numbers]] = LEAF_ELEMENT.unpack_from
 read_elements: Final[Callable[[bytes], Iterator[Numbers]]] = LEAF_ELEMENT.iter_unpack
+read_leaf_start: Final[Callable[[bytes | mmap, int], tuple[int, int, int, int, int]]] = Struct(
+    "<QHHI4xI"
+).unpack_from
+"""A leaf's header, and its first `pos`."""
+read_checksum: Final[Callable[[bytes | mmap, int], tuple[int]]] = Struct("<I").unpack_from
+crc32c: Final[Callable[[int, bytes], int]] = google_crc32c.extend
 
 HEADER_BYTES: Final = 16
 ELEMENT_BYTES: Final = 16
+OVERFLOW_BYTES: Final = 3
+CRC_BYTES: Final = 4
+LEAF_BYTES: Final = HEADER_BYTES + OVERFLOW_BYTES
+ROW_BYTES: Final = ELEMENT_BYTES + CRC_BYTES
+BRANCH_BYTES: Final = LEAF_BYTES + CRC_BYTES
+"""What a leaf, each of its rows and a branch take in Kvorum's pages, beside keys and values."""
 BUCKET_BYTES: Final = 16
 META_BYTES: Final = 64
 _CHECKSUM_BYTES: Final = 8
@@ -84,6 +107,7 @@ assert PAGE_HEADER.size == HEADER_BYTES
 assert BRANCH_ELEMENT.size == LEAF_ELEMENT.size == ELEMENT_BYTES
 assert BUCKET_HEADER.size == BUCKET_BYTES
 assert _META.size == META_BYTES
+assert VALUE_BYTES_MAX // PAGE_BYTES_MIN < 1 << 8 * OVERFLOW_BYTES - 1
 # The smallest page has room for its header, a meta, and more than one element.
 assert PAGE_BYTES_MIN >= 4 * (HEADER_BYTES + STAMPED_META_BYTES)
 

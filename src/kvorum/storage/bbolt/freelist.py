@@ -14,6 +14,8 @@ from typing import Final
 from kvorum.storage.bbolt.pages import FIRST_DATA_PAGE, BadPage
 
 _FREE: Final = b"\1"
+BLOCK_PAGES: Final = 4096
+"""A search skips a block of this many pages where an earlier one has failed."""
 
 
 class Freelist:
@@ -28,6 +30,8 @@ class Freelist:
         """The dropped runs, by the last commit that has them and may still be read."""
         self._searched: dict[int, int] = {}
         """For each length: no such run is free before this page."""
+        self._too_long = [0] * (high_water // BLOCK_PAGES + 1)
+        """For each block: no free run of this length touches it; 0 if that is not known."""
         self._txid = 0
         self.used_count = FIRST_DATA_PAGE
         """The number of pages that the newest commit has."""
@@ -54,18 +58,33 @@ class Freelist:
                     self._waiting.setdefault(reader, []).append((page_id, run))
                 else:
                     self._is_free[page_id : page_id + run] = _FREE * run
+                    for block in range(page_id // BLOCK_PAGES, (page_id + run) // BLOCK_PAGES + 1):
+                        self._too_long[block] = 0
 
     def allocate(self, run: int) -> int:
         """Return the first page of the lowest free run, or of a new one at the end of the file."""
-        page_id = self._is_free.find(_FREE * run, self._searched.get(run, 0))
+        page_id = self._find(run)
         if page_id < 0:
             page_id = self.high_water
             self._is_free += _FREE * run
             self._written_in.frombytes(bytes(8 * run))
+            self._too_long += [0] * (self.high_water // BLOCK_PAGES + 1 - len(self._too_long))
         self.claim(page_id, run)
         self._searched[run] = page_id + run
         self._written_in[page_id] = self._txid
         return page_id
+
+    def _find(self, run: int) -> int:
+        """Return the first page of the lowest free run, or -1."""
+        searched, too_long = self._searched.get(run, 0), self._too_long
+        for block in range(searched // BLOCK_PAGES, len(too_long)):
+            if not 0 < too_long[block] <= run:
+                start = block * BLOCK_PAGES
+                low, high = max(searched, start - run + 1), start + BLOCK_PAGES + run - 1
+                if (page_id := self._is_free.find(_FREE * run, low, high)) >= 0:
+                    return page_id
+                too_long[block] = run
+        return -1
 
     def drop(self, page_id: int, run: int) -> None:
         """Take a run out of the tree. The previous commit still has it, so it is not free yet."""

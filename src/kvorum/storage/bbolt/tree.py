@@ -8,7 +8,8 @@ from collections.abc import Iterator
 from operator import itemgetter
 from typing import Final
 
-from kvorum.storage.bbolt.format import BRANCH
+from kvorum.clock import monotonic_s, read_deadline_s
+from kvorum.storage.bbolt.format import BRANCH, BUCKET_FLAG
 from kvorum.storage.bbolt.pages import (
     BadPage,
     Pages,
@@ -48,13 +49,16 @@ class Owners:
 
 
 def walk(
-    pages: Pages, root: int, start: bytes, owners: Owners, owner: int, element_flag: int = 0
+    pages: Pages, root: int, start: bytes, owners: Owners, owner: int, bucket: bytes | None
 ) -> Iterator[list[Row]]:
-    """Yield the rows from `start` in key order, in chunks of about `BATCH_BYTES`.
+    """Yield the rows from `start` in key order, in chunks of up to about `BATCH_BYTES`.
+
+    `bucket` is None for the root bucket. A slow disk makes the chunks smaller.
 
     Raises:
         BadPage: the tree is corrupt.
     """
+    element_flag, end_s = BUCKET_FLAG if bucket is None else 0, read_deadline_s()
     met = bytearray(pages.high_water)
     batch: list[Row] = []
     batch_pages, batch_pages_max = 0, BATCH_BYTES // pages.page_size
@@ -70,7 +74,7 @@ def walk(
         if kind == BRANCH:
             stack += _children(page_id, branch_children(page_id, page), low, high, start, depth)
             continue
-        rows = leaf_rows(page_id, page, element_flag)
+        rows = leaf_rows(page_id, page, element_flag, bucket or b"")
         if not rows:
             continue
         check_range(page_id, "leaf", rows[0][0], rows[-1][0], low, high)
@@ -78,9 +82,9 @@ def walk(
             del rows[: bisect_left(rows, start, key=_first)]
         batch += rows
         batch_pages += run
-        if batch_pages >= batch_pages_max and batch:
+        if batch and (batch_pages >= batch_pages_max or monotonic_s() >= end_s):
             yield batch
-            batch, batch_pages = [], 0
+            batch, batch_pages, end_s = [], 0, read_deadline_s()
     if batch:
         yield batch
 
@@ -108,13 +112,13 @@ def _children(
     return found
 
 
-def find(pages: Pages, root: int, key: bytes) -> bytes | None:
+def find(pages: Pages, root: int, key: bytes, bucket: bytes) -> bytes | None:
     """Return the value of one key."""
     page_id, low, high = root, b"", None
     for _ in range(DEPTH_MAX + 1):
         kind, page = pages.read(page_id)
         if kind != BRANCH:
-            return find_in(leaf_rows(page_id, page, 0), key)
+            return find_in(leaf_rows(page_id, page, 0, bucket), key)
         keys, children = branch_children(page_id, page)
         check_range(page_id, "branch", keys[0], keys[-1], low, high)
         place = bisect_right(keys, key) - 1
@@ -131,7 +135,7 @@ def find_in(rows: list[Row], key: bytes) -> bytes | None:
     return rows[place][1] if place < len(rows) and rows[place][0] == key else None
 
 
-def last_row(pages: Pages, root: int) -> Row | None:
+def last_row(pages: Pages, root: int, bucket: bytes) -> Row | None:
     """Return the row with the highest key."""
     met = bytearray(pages.high_water)
     stack: list[tuple[int, bytes, bytes | None, int]] = [(root, b"", None, 0)]
@@ -145,7 +149,7 @@ def last_row(pages: Pages, root: int) -> Row | None:
             found = _children(page_id, branch_children(page_id, page), low, high, b"", depth)
             stack += reversed(found)  # rightmost child first; others only if it is empty
             continue
-        rows = leaf_rows(page_id, page, 0)
+        rows = leaf_rows(page_id, page, 0, bucket)
         if rows:
             check_range(page_id, "leaf", rows[0][0], rows[-1][0], low, high)
             return rows[-1]

@@ -5,18 +5,25 @@ from __future__ import annotations
 import struct
 from collections.abc import Mapping, Sequence
 from dataclasses import replace
+from itertools import chain
+from mmap import mmap
 from pathlib import Path
 
 from kvorum.storage.bbolt import BoltLayout
 from kvorum.storage.bbolt.format import (
+    BRANCH,
+    BRANCH_ELEMENT,
+    BUCKET_FLAG,
     COUNT_MANY,
     FREELIST,
     HEADER_BYTES,
+    LEAF_ELEMENT,
     META_BYTES,
     PAGE_HEADER,
     Meta,
     unpack_meta,
 )
+from kvorum.storage.bbolt.pages import Pages, branch_children, bucket_of, parse_leaf
 from kvorum.storage.files import DatabaseFile
 
 Row = tuple[bytes, bytes]
@@ -42,7 +49,67 @@ def write(directory: Path, data: bytes) -> Path:
 
 
 def rows_of(count: int, value_size: int = 40, prefix: bytes = b"k") -> list[Row]:
-    return [(prefix + b"%08d" % n, bytes([n & 0xFF]) * value_size) for n in range(count)]
+    values = (as_key_value(bytes([n & 0xFF]) * value_size) for n in range(count))
+    return [(prefix + b"%08d" % n, value) for n, value in enumerate(values)]
+
+
+def as_key_value(value: bytes) -> bytes:
+    """Overwrite the first bytes, so that it parses as a KeyValue. A short one becomes empty."""
+    size = len(value) - 5
+    length = bytes(size >> shift & 0x7F | (0x80 if shift < 21 else 0) for shift in (0, 7, 14, 21))
+    return b"\x2a" + length + value[5:] if size >= 0 else b""
+
+
+def without_checksums(data: bytes | bytearray) -> bytearray:
+    """The same pages as bbolt or Kvorum 0.9.0 writes them. Both meta pages must be valid."""
+    plain = bytearray(data)
+    meta = max(meta_of(data, 0), meta_of(data, 1), key=lambda one: one.txid)
+    pages = Pages.mapped(Path("forged"), _mapped(data), meta)
+
+    def rewrite(page_id: int, flag: int) -> None:
+        kind, page = pages.read(page_id)
+        if kind == BRANCH:
+            keys, children = branch_children(page_id, page)
+            body = _plain_body(
+                BRANCH_ELEMENT,
+                [(key, b"") for key in keys],
+                lambda at, pos, key, _: (pos, key, children[at]),
+            )
+            for child in children:
+                rewrite(child, flag)
+        else:
+            rows = parse_leaf(page_id, page, flag)
+            body = leaf_body([bucket(*row) for row in rows] if flag else rows, flag)
+        start, end = page[1] + HEADER_BYTES, page[2]
+        plain[start:end] = body.ljust(end - start, b"\0")
+
+    def leaf_body(rows: list[Row], flag: int) -> bytes:
+        return _plain_body(LEAF_ELEMENT, rows, lambda _, *numbers: (flag, *numbers))
+
+    def bucket(name: bytes, value: bytes) -> Row:
+        root, inline = bucket_of(0, name, value)
+        if root:
+            rewrite(root, 0)
+            return name, value
+        return name, value[: 2 * HEADER_BYTES] + leaf_body(inline, 0)
+
+    rewrite(meta.root, BUCKET_FLAG)
+    pages.window.close()
+    return plain
+
+
+def _mapped(data: bytes | bytearray) -> mmap:
+    mapped = mmap(-1, len(data))
+    mapped.write(data)
+    return mapped
+
+
+def _plain_body(element: struct.Struct, rows: list[Row], numbers) -> bytes:
+    pos, elements = 16 * len(rows), []
+    for at, (key, value) in enumerate(rows):
+        elements.append(element.pack(*numbers(at, pos, len(key), len(value))))
+        pos += len(key) + len(value) - 16
+    return b"".join([*elements, *chain.from_iterable(rows)])
 
 
 def meta_of(data: bytes | bytearray, number: int = 0) -> Meta:

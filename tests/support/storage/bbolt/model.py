@@ -14,7 +14,7 @@ from kvorum.storage.bbolt.engine import Engine
 from kvorum.storage.bbolt.format import BRANCH, KEY_BYTES_MAX, Meta
 from kvorum.storage.bbolt.pages import Pages, branch_children, bucket_of, leaf_rows
 from kvorum.storage.buckets import AUTH_USERS, BUCKETS, KEY, LEASE, META
-from tests.support.storage.bbolt.forge import build
+from tests.support.storage.bbolt.forge import as_key_value, build
 
 Contents = dict[bytes, dict[bytes, bytes]]
 """The rows of each bucket that has any."""
@@ -53,7 +53,10 @@ class Model:
                 keys = [self._key(bucket) for _ in range(count)]
                 keys += random.sample(sorted(rows), min(len(rows), random.choice((0, 0, 3))))
                 sizes = self._sizes(count)
-                changes.update({key: random.randbytes(random.randint(*sizes)) for key in keys})
+                values = (random.randbytes(random.randint(*sizes)) for _ in keys)
+                if bucket is KEY:  # once bbolt has dropped their checksums, they must parse
+                    values = map(as_key_value, values)
+                changes.update(zip(keys, values, strict=True))
             for key, value in changes.items():
                 rows.pop(key, None)
                 rows.update({} if value is None else {key: value})

@@ -7,6 +7,7 @@ from dataclasses import replace
 
 import pytest
 
+from kvorum import clock
 from kvorum.errors import ConfigError
 from kvorum.mvcc.revision import row_key
 from kvorum.storage.backend import Backend
@@ -38,7 +39,7 @@ def check_reads(engine, model):
         )
         keys = random.sample(sorted(rows), min(len(rows), 20))
         keys += [b"\0", b"\xff" * 9, *(key[:-1] for key in keys), *(key + b"\0" for key in keys)]
-        assert engine.get_many(bucket, keys) == [*map(rows.get, keys)]
+        assert [engine.get(bucket, key) for key in keys] == [*map(rows.get, keys)]
         start, end = sorted(random.choices(keys, k=2))
         expected = sorted(row for row in rows.items() if start <= row[0] < end)
         assert engine.chunk(bucket, start, end, len(rows) + 1, 1 << 40) == (expected, True)
@@ -132,7 +133,7 @@ def test_append_does_not_copy_a_large_last_value(tmp_path):
         assert engine.size_bytes < 1.1 * (1 << 20)
 
 
-def test_reads_end_at_their_limits(tmp_path):
+def test_reads_end_at_their_limits(tmp_path, monkeypatch):
     rows = forge.rows_of(50, 100)
     keys, values = map(list, zip(*rows, strict=True))
     with closing(Engine.open(forge.write(tmp_path, forge.build({b"key": rows})))) as engine:
@@ -140,8 +141,12 @@ def test_reads_end_at_their_limits(tmp_path):
         chunk, is_done = engine.chunk(KEY, keys[5], None, 50, 1)
         assert (chunk, is_done) == (rows[5 : 5 + len(chunk)], False)
         assert 0 < len(chunk) * 100 <= 4096, "it ends with its first leaf"
-        assert engine.revisions_within(keys, 201) == values[:3]
-        assert engine.revisions_within([*keys[:2], b"missing", *keys], 10**6) == values[:2]
+        with closing(Backend(engine)) as backend:
+            assert backend.revisions_within(keys, 201) == values[:3]
+            assert backend.revisions_within([*keys[:2], b"missing", *keys], 10**6) == values[:2]
+            monkeypatch.setattr(clock, "READ_STEP_S", 0)
+            assert backend.revisions_within(keys, 10**6) == values[:1]
+            assert engine.chunk(KEY, keys[5], None, 50) == (chunk, False)
 
 
 def test_first_commit_on_a_snapshot_keeps_its_newest_meta_page(tmp_path):

@@ -31,7 +31,7 @@ CPU_S_MAX, MEMORY_BYTES_MAX = 120, 1 << 30
 
 
 def sound_file():
-    data = forge.build(BUCKET_ROWS)
+    data = forge.without_checksums(forge.build(BUCKET_ROWS))  # they would hide the other checks
     meta = replace(
         forge.meta_of(data), freelist=len(data) // PAGE, high_water=len(data) // PAGE + 1
     )
@@ -97,7 +97,7 @@ def test_leaf_that_is_zeroed_while_the_file_is_open_fails_reads_and_commits(tmp_
         file.seek(LEAF * PAGE)
         file.write(bytes(PAGE))
         for work in (
-            lambda: engine.get_many(KEY, [*dict(ROWS)]),
+            lambda: [engine.get(KEY, key) for key, _ in ROWS],
             lambda: contents_of(engine),
             lambda: engine.write(batch),
         ):
@@ -132,14 +132,15 @@ def use(engine, random):
     batch = Batch()
     for bucket in BUCKETS:
         keys = [key for key, _ in BUCKET_ROWS.get(bucket.name, ())]
-        engine.get_many(bucket, keys)
+        for key in keys:
+            engine.get(bucket, key)
         engine.last_key(bucket)
         engine.chunk(bucket, b"", None, 1000)
         changed = random.sample(keys, len(keys) // 2)
         batch.rows[bucket.index].update({key: random.choice((None, b"new")) for key in changed})
     engine.write(batch)
     engine.refresh()
-    assert engine.get_many(KEY, [*batch.rows[KEY.index]]) == [*batch.rows[KEY.index].values()]
+    assert all(engine.get(KEY, key) == value for key, value in batch.rows[KEY.index].items())
 
 
 def fuzz(directory):

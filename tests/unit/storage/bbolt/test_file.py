@@ -27,6 +27,7 @@ from tests.support.storage.bbolt.forge import (
     meta_of,
     put_meta,
     rows_of,
+    without_checksums,
     write,
 )
 
@@ -158,7 +159,7 @@ def test_both_freelist_formats_are_read(tmp_path: Path, many: bool) -> None:
 
 
 def test_buckets_that_share_pages_are_rejected(tmp_path: Path) -> None:
-    data = build(BUCKETS)
+    data = without_checksums(build(BUCKETS))
     key, lease = bucket_root(data, b"key"), bucket_root(data, b"lease")
     place = data.find(struct.pack("<QQ", lease, 0), meta_of(data).root * 1024)
     struct.pack_into("<Q", data, place, key)

@@ -27,6 +27,7 @@ from tests.support.storage.bbolt.forge import (
     set_header,
     set_leaf_element,
     set_number,
+    without_checksums,
     write,
 )
 
@@ -34,8 +35,12 @@ Damage = Callable[[bytearray], None]
 
 
 def sound() -> bytearray:
-    """A tree of three levels in `key`; leaves come first in the file, from page 2 on."""
-    return build({b"key": rows_of(700, 60), b"lease": rows_of(20, 300), b"meta": rows_of(2, 8)})
+    """A tree of three levels in `key`; leaves come first in the file, from page 2 on.
+
+    It has no checksums, which would hide the checks of the structure.
+    """
+    buckets = {b"key": rows_of(700, 60), b"lease": rows_of(20, 300), b"meta": rows_of(2, 8)}
+    return without_checksums(build(buckets))
 
 
 LEAF_ID = 3
@@ -71,6 +76,14 @@ DAMAGES: dict[str, tuple[Damage, str]] = {
     "more elements than fit": (
         lambda data: set_header(data, LEAF_ID, "count", 0xFFFF),
         "page 3: 65535 elements do not fit into 1024 bytes",
+    ),
+    "fewer elements than were written": (
+        lambda data: set_header(data, BRANCH_ID, "count", 2),
+        f"page {BRANCH_ID}: its 2 elements do not end where its first key begins",
+    ),
+    "a count of 0 for a leaf with rows": (
+        lambda data: set_header(data, LEAF_ID, "count", 0),
+        "page 3: it has an element, but its count is 0",
     ),
     "a leaf that goes on behind the file": (
         lambda data: set_header(data, LEAF_ID, "overflow", 0xFFFFFFFF),
@@ -214,6 +227,7 @@ def test_empty_leaf_is_skipped_as_in_bbolt(tmp_path: Path) -> None:
     last_leaf = max(page for page in pages_of_type(data, LEAF) if page < KEY_ROOT)
     for page_id in (LEAF_ID, last_leaf):
         set_header(data, page_id, "count", 0)
+        data[page_id * SMALL_PAGE + 16 : (page_id + 1) * SMALL_PAGE] = bytes(SMALL_PAGE - 16)
     path = write(tmp_path, data)
     with BoltFile.open(path) as file:
         rows = [row for batch in file.rows(b"key") for row in batch]
@@ -261,7 +275,7 @@ def test_keys_outside_branch_range_are_rejected(
 
 
 def test_long_chain_of_branches_is_rejected(tmp_path: Path) -> None:
-    data = build({b"key": rows_of(700, 60)})
+    data = without_checksums(build({b"key": rows_of(700, 60)}))
     branch = bucket_root(data, b"key")
     page = bytes(data[branch * SMALL_PAGE : (branch + 1) * SMALL_PAGE])
     start = add_pages(data, 200)
@@ -269,6 +283,8 @@ def test_long_chain_of_branches_is_rejected(tmp_path: Path) -> None:
         data[page_id * SMALL_PAGE : (page_id + 1) * SMALL_PAGE] = page
         set_header(data, page_id, "id", page_id)
         set_header(data, page_id, "count", 1)
+        set_number(data, branch_element_at(page_id, 0), 16, 4)
+        data[branch_element_at(page_id, 1) : branch_element_at(page_id, 1) + 9] = b"k00000000"
         set_number(data, branch_element_at(page_id, 0) + 8, page_id + 1, 8)
     set_number(data, branch_element_at(branch, 0) + 8, start, 8)
     path = write(tmp_path, data)
@@ -281,7 +297,7 @@ def test_long_chain_of_branches_is_rejected(tmp_path: Path) -> None:
 
 
 def test_branch_cycle_does_not_hang(tmp_path: Path) -> None:
-    data = build({b"key": rows_of(700, 60)})
+    data = without_checksums(build({b"key": rows_of(700, 60)}))
     branch = bucket_root(data, b"key")
     for index in range(2):
         set_number(data, branch_element_at(branch, index) + 8, branch, 8)

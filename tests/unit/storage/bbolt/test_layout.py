@@ -104,17 +104,17 @@ def test_file_without_buckets_is_valid() -> None:
 
 
 def test_small_buckets_are_inlined() -> None:
-    # 16 of page header, 16 of element, 1 of key: 223 bytes of value make a quarter of a page.
-    for value_size, pages in ((223, 3), (224, 4)):
+    # 19 for the leaf, 20 for the row and 1 of key: 216 bytes of value make a quarter of a page.
+    for value_size, pages in ((216, 3), (217, 4)):
         assert len(build({b"b": [(b"k", bytes(value_size))]})) == pages * 1024
 
 
 def test_pages_are_nine_tenths_full() -> None:
     data = build({b"key": rows_of(20_000, 100)}, 4096)
     leaves = pages_of_type(data, LEAF, 4096)
-    element_bytes = 16 + 9 + 100
+    element_bytes = 20 + 9 + 100
     per_page = {PAGE_HEADER.unpack_from(data, one * 4096)[2] for one in leaves[:-3]}
-    assert per_page == {(4096 * 9 // 10 - 16) // element_bytes}
+    assert per_page == {(4096 * 9 // 10 - 19) // element_bytes}
 
 
 def test_metas_match_bbolt_stream() -> None:
