@@ -1,4 +1,4 @@
-"""Members of the last release with LMDB, and today's, in one cluster."""
+"""Members of an earlier release, and today's, in one cluster."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ import pytest
 
 from tests.support.cluster import Cluster
 from tests.support.interop.turns import Load, loaded_cluster
-from tests.support.releases import LAST_WITH_LMDB, TODAY, Release
+from tests.support.releases import LAST_RELEASE, LAST_WITH_LMDB, TODAY, Release
 from tests.support.waiting import wait_until
 
 COMPACTED, INSTALLED = "compacted Raft logs", "applied snapshot"
@@ -42,8 +42,9 @@ def send_snapshot(cluster: Cluster, load: Load, source: int, target: int) -> Non
 
 
 @pytest.mark.extended
-def test_rolling_upgrade_and_rollback_keep_every_acknowledged_change() -> None:
-    old, flag = LAST_WITH_LMDB.extract(), "--snapshot-catchup-entries=5"
+@pytest.mark.parametrize("release", [LAST_WITH_LMDB, LAST_RELEASE], ids=lambda one: one.commit[:7])
+def test_rolling_upgrade_and_rollback_keep_every_acknowledged_change(release: Release) -> None:
+    old, flag = release.extract(), "--snapshot-catchup-entries=5"
     with loaded_cluster(["kvorum3.6"] * 3, flag, env=old.variables) as (cluster, load):
         with load:
             load.wait_rounds(10)

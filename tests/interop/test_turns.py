@@ -43,6 +43,32 @@ def test_turns_keep_every_acknowledged_change(
 
 
 @pytest.mark.extended
+@pytest.mark.parametrize("version", VERSIONS)
+def test_turns_with_a_kill_while_the_scrub_adds_checksums(version: str) -> None:
+    def unchecked() -> float:
+        return member.metric("kvorum_db_leaves_without_checksums")
+
+    with loaded_cluster([f"stock{version}"]) as (cluster, load):
+        (member,) = cluster.members
+
+        async def fill() -> None:
+            async with load.client() as client:
+                for number in range(400):
+                    await client.kv.put(b"filler/%d" % number, bytes(number * 37 % 9000))
+
+        asyncio.run(fill())
+        take_turn(cluster, load, f"kvorum{version}")
+        most = unchecked()
+        wait_until(lambda: unchecked() < 0.8 * most)
+        take_turn(cluster, load, f"stock{version}")
+        take_turn(cluster, load, f"kvorum{version}")
+        wait_until(lambda: member.metric("kvorum_db_last_scrub_timestamp_seconds"))
+        wait_until(lambda: not unchecked())
+        assert not member.metric("kvorum_db_damaged")
+        take_turn(cluster, load, f"stock{version}")
+
+
+@pytest.mark.extended
 @pytest.mark.parametrize("size", [1, 3])
 @pytest.mark.parametrize(("older", "newer"), list(pairwise(VERSIONS)))
 def test_turns_after_a_downgrade_and_an_upgrade(older: str, newer: str, size: int) -> None:

@@ -21,6 +21,7 @@ SHRUNK = {
     "auth.jwt_token.VERIFIED_MAX": (1,),
     "auth.passwords.REMEMBERED_MAX": (1,),
     "auth.store.RIGHTS_MAX": (1, 2),
+    "clock.READ_STEP_S": (0.0,),
     "http2.frames.Limits.output_bytes": (20_000,),
     "http2.frames.Limits.stream_buffer_bytes": (100,),
     "lease.lease.MANY_KEYS": (1,),
@@ -107,6 +108,8 @@ SHRUNK = {
     "server.maintenance.lease_changes.PAGE_BYTES": (1,),
     "server.maintenance.lease_expiry.REVOKES_PER_ROUND_MAX": (2,),
     "server.maintenance.nospace.RETRY_S": (2.0,),
+    "server.maintenance.scrubber.INTERVAL_S": (3.0,),
+    "server.maintenance.scrubber.START_DELAY_S": (0.1,),
     "server.options.LEASE_CHECKPOINT_INTERVAL_S": (1.0, 2.0),
     "server.replication.heartbeat_thread.STALL_S_MAX": (2.0,),
     "server.replication.core_config.APPLY_BYTES_MAX": (1, 500),
@@ -185,6 +188,7 @@ def draw(rng: Random) -> dict[str, object]:
         limits |= DEPENDENT.get(name, {})
     if rng.random() < 0.85:  # dials and probes that change nothing take much of the CPU
         limits |= {"peer.stream_reader.RETRY_S": 0.5, "peer.prober.INTERVAL_S": 30.0}
+    limits.setdefault("clock.READ_STEP_S", 0.002)  # as outside of pytest
     return limits | {"server.maintenance.compactor.ByRevision.poll_interval_s": 1.0}
 
 

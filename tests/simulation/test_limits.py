@@ -33,8 +33,12 @@ KEPT = {
     """,
     "it limits a report or a log, or only changes the cost": """
         peer.service. server.maintenance.quota_forecast. server.workers.pool.
-        mvcc.gc_untrack. server.metrics. wal.reader.READS_MAX
+        mvcc.gc_untrack. server.metrics. wal.reader.READS_MAX server.maintenance.damage.
+        server.maintenance.scrubber.COMMIT_
         server.maintenance.remote_defrag. server.membership.leadership.LEADERLESS_MAX
+    """,
+    "it is a multiple of clock.READ_STEP_S": """
+        mvcc.work.INLINE_STEPS_MAX server.scheduling.inline_reads.TURN_STEPS_MAX
     """,
     "it limits a rate, so leases would outlive their TTL": "lease.lessor._SCAN_MAX",
     "the run of the Raft core alone varies it": "raft.config.",

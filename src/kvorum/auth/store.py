@@ -37,6 +37,7 @@ from kvorum.errors import (
 )
 from kvorum.golang.sort import go_sorted
 from kvorum.proto.auth_pb2 import Permission, Role, User
+from kvorum.storage.bbolt.pages import ADVICE
 from kvorum.storage.buckets import (
     AUTH,
     AUTH_ENABLED,
@@ -152,14 +153,14 @@ class AuthStore:
         row = self._backend.get(AUTH_USERS, name)
         if row is None:
             raise UserNotFoundError
-        return _parsed(User, row)
+        return self._parsed(User, row)
 
     def role(self, name: bytes) -> Role:
         """Return a role. Raises RoleNotFoundError."""
         row = self._backend.get(AUTH_ROLES, name)
         if row is None:
             raise RoleNotFoundError
-        return _parsed(Role, row)
+        return self._parsed(Role, row)
 
     def permissions(self, role_name: bytes) -> list[Permission]:
         """Return a role's permissions as RoleGet reports them. Raises RoleNotFoundError."""
@@ -190,25 +191,35 @@ class AuthStore:
             return False
         if revision < self._complete_since:
             row = self._backend.get(AUTH_USERS, user_name) if user_name else None
-            if row is None or not _parsed(User, row).options.no_password:
+            if row is None or not self._parsed(User, row).options.no_password:
                 return True
         return self.logouts.covers(user_name, revision)
 
     def has_role(self, user_name: bytes, role_name: bytes) -> bool:
         row = self._backend.get(AUTH_USERS, user_name) if user_name else None
-        return row is not None and role_name in _parsed(User, row).roles
+        return row is not None and role_name in self._parsed(User, row).roles
 
     def _read_rights(self, user_name: bytes) -> UserPermissions | None:
         row = self._backend.get(AUTH_USERS, user_name) if user_name else None
         if row is None:
             return None
-        names = _parsed(User, row).roles
+        names = self._parsed(User, row).roles
         rows = [self._backend.get(AUTH_ROLES, name) for name in names if name]
-        roles = [_parsed(Role, row) for row in rows if row is not None]
+        roles = [self._parsed(Role, row) for row in rows if row is not None]
         permissions = [permission for role in roles for permission in role.keyPermission]
         return UserPermissions(
             permissions, is_root=ROOT in names, orders_by_end=self._orders_by_end()
         )
+
+    def _parsed[Row: (User, Role)](self, kind: type[Row], row: bytes) -> Row:
+        """Parse a row, which may have no checksum. Raises CorruptionError."""
+        try:
+            return kind.FromString(row)
+        except ProtobufDecodeError:
+            reason = f"a row is not a valid {kind.__name__}"
+            error = CorruptionError(self._backend.path, None, reason, ADVICE)
+            self._backend.on_damage(error)
+            raise error from None
 
     # User changes.
 
@@ -275,7 +286,7 @@ class AuthStore:
         # Most users lack the role, and searching a row costs a tenth of parsing it.
         name = request.role
         for row in [row for _, row in self._backend.range(AUTH_USERS, b"", None) if name in row]:
-            user = _parsed(User, row)
+            user = self._parsed(User, row)
             if name in user.roles:
                 user.roles.remove(name)
                 self._put_user(user)
@@ -384,16 +395,3 @@ def _password(
 
 def _is_same_range(permission: Permission, key: bytes, range_end: bytes) -> bool:
     return (permission.key, permission.range_end) == (key, range_end)
-
-
-def _parsed[Row: (User, Role)](kind: type[Row], row: bytes) -> Row:
-    """Parse a row. Raises CorruptionError."""
-    try:
-        return kind.FromString(row)
-    except ProtobufDecodeError:
-        raise CorruptionError(
-            "users and roles",
-            None,
-            f"{row[:40].hex()} is not a valid {kind.__name__}",
-            "restore this member from a snapshot or from its peers",
-        ) from None

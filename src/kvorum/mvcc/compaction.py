@@ -20,6 +20,7 @@ from collections.abc import Callable, Iterable
 from time import monotonic, time_ns
 from typing import TYPE_CHECKING, Final
 
+from kvorum.errors import CorruptionError
 from kvorum.mvcc import pins
 from kvorum.mvcc.revision import row_key
 from kvorum.mvcc.row_queue import RowQueue
@@ -158,9 +159,12 @@ class Compaction:
 
     def _hash_more(self) -> bool:
         """Hash the next rows. Returns whether the hash is done, so that rows may be deleted."""
-        if self._hashing is not None and (result := self._hashing.step()) is not None:
-            self.made, self._hashing = result, None
-            self._store.compaction_hashes.add(result)
+        try:
+            if self._hashing is not None and (result := self._hashing.step()) is not None:
+                self.made, self._hashing = result, None
+                self._store.compaction_hashes.add(result)
+        except CorruptionError:
+            self._hashing = None  # go on without a hash: the deletes may drop the damaged row
         return self._hashing is None
 
     def _drop_more(self, rows_max: int) -> bool:

@@ -10,6 +10,7 @@ Source: docs/facts/disk.md, "Hashes".
 from __future__ import annotations
 
 from collections import deque
+from functools import cached_property
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 import google_crc32c
@@ -68,8 +69,6 @@ class CompactionHashing:
         previous: the previous compact revision, or `NEVER_COMPACTED`.
     """
 
-    __slots__ = ("_crc", "_has_keys", "_keeps_any", "_previous", "_revision", "_start", "_store")
-
     def __init__(self, store: Store, revision: int, previous: int) -> None:
         self._store = store
         self._revision = revision
@@ -78,10 +77,9 @@ class CompactionHashing:
         self._crc = int(google_crc32c.extend(0, KEY.name))
         # Count now: a later compaction makes the index drop the history needed for it.
         self._has_keys = store.index.count_at(b"", b"", revision) > 0
-        self._keeps_any = self._has_keys or self._keeps_tombstone()
 
     def step(self) -> CompactionHash | None:
-        """Hash the next rows. Returns the hash after the last."""
+        """Hash the next rows. Returns the hash after the last. Raises CorruptionError."""
         store, end = self._store, first_row(self._revision + 1)
         scan = store.backend.scan
         chunks = scan(KEY, self._start, end, chunk_rows=STEP_ROWS, chunk_bytes=HASH_CHUNK_BYTES)
@@ -92,10 +90,11 @@ class CompactionHashing:
             return None
         return CompactionHash(self._crc, self._previous, self._revision, self._has_keys)
 
-    def _keeps_tombstone(self) -> bool:
-        """Return whether the compaction keeps a tombstone of its own revision."""
+    @cached_property
+    def _keeps_any(self) -> bool:
+        """Whether the compaction keeps a key, or a tombstone of its own revision."""
         store, revision = self._store, self._revision
-        if not store.rules.keep_tombstone_at_compact:
-            return False
+        if self._has_keys or not store.rules.keep_tombstone_at_compact:
+            return self._has_keys
         newest = store.backend.scan(KEY, first_row(revision), first_row(revision + 1))
         return any(is_tombstone(row) for rows in newest for row, _ in rows)

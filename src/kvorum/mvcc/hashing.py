@@ -74,21 +74,19 @@ class HashKV:
         self._crc = int(google_crc32c.extend(0, KEY.name))
         self._open = True
         self._pin = store.pins.add(self.compact_revision)
-        self._chunks: Iterator[Rows] = iter(())
-        if self.revision > 0:
-            after = first_row(self.revision + 1)
-            self._chunks = store.backend.scan(
-                KEY, b"", after, chunk_rows=HASH_CHUNK_ROWS, chunk_bytes=HASH_CHUNK_BYTES
-            )
+        self._start, self._end = b"", first_row(max(self.revision + 1, 0))
 
     def step(self) -> bool:
-        """Hash a batch of rows. Returns True when done."""
+        """Hash a batch of rows. Returns True when done. After a CorruptionError it tries again."""
         assert self._open
-        for rows in self._chunks:
+        store = self._store
+        for rows in store.backend.scan(
+            KEY, self._start, self._end, chunk_rows=HASH_CHUNK_ROWS, chunk_bytes=HASH_CHUNK_BYTES
+        ):
             kept = covered(
-                self._store, rows, self.compact_revision, self.revision, keeps_any=self._keeps_any
+                store, rows, self.compact_revision, self.revision, keeps_any=self._keeps_any
             )
-            self._crc = extended(self._crc, kept)
+            self._crc, self._start = extended(self._crc, kept), rows[-1][0] + b"\0"
             return False
         self.close()
         return True

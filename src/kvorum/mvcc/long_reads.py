@@ -23,6 +23,7 @@ from itertools import islice
 from operator import itemgetter
 from typing import Any, Final
 
+from kvorum.clock import monotonic_s, read_deadline_s
 from kvorum.errors import CompactedError, WireError
 from kvorum.mvcc.compares import holds_for_none, predicate
 from kvorum.mvcc.record import first_known, is_alive
@@ -47,7 +48,7 @@ from kvorum.mvcc.requests import (
 from kvorum.mvcc.response_body import Chunks, Rows
 from kvorum.mvcc.revision import PUT_ROW_BYTES, first_row
 from kvorum.mvcc.store import Store
-from kvorum.mvcc.work import INLINE_WORK_MAX, OPERATION_WORK
+from kvorum.mvcc.work import INLINE_STEPS_MAX, INLINE_WORK_MAX, OPERATION_WORK
 from kvorum.proto.rpc_pb2 import Compare, RangeRequest, RequestOp, TxnRequest
 
 Steps = Generator[int, None, Chunks]
@@ -114,9 +115,9 @@ def range_within(store: Store, request: RangeRequest, newest: int, max_bytes: in
 def txn_inline(store: Store, request: TxnRequest) -> bytes | None:
     """Return the response of a read-only transaction, or None if it takes too much work."""
     steps = long_txn(store, request)
-    work_max = store.work + INLINE_WORK_MAX
+    work_max, end_s = store.work + INLINE_WORK_MAX, read_deadline_s(INLINE_STEPS_MAX)
     try:
-        while store.work <= work_max:
+        while store.work <= work_max and monotonic_s() < end_s:
             next(steps)
     except StopIteration as end:
         return b"".join(end.value.parts)

@@ -12,13 +12,16 @@ sub-headers as in stock 3.5.1 and 3.4.23 (`tests/interop/test_stock_hash.py` com
 
 from __future__ import annotations
 
+import math
 from typing import Any, Final, NamedTuple
 
 from google.protobuf.message import DecodeError
 
+from kvorum.clock import monotonic_s, read_deadline_s
 from kvorum.errors import (
     AnswerTooLargeError,
     CompactedError,
+    CorruptionError,
     FutureRevisionError,
     KeyNotFoundError,
     LeaseNotFoundError,
@@ -30,8 +33,9 @@ from kvorum.mvcc.record import is_alive
 from kvorum.mvcc.record_sort import select_records
 from kvorum.mvcc.revision import PUT_ROW_BYTES
 from kvorum.mvcc.store import Store
-from kvorum.mvcc.work import INLINE_WORK_MAX, value_work
+from kvorum.mvcc.work import INLINE_STEPS_MAX, INLINE_WORK_MAX, value_work
 from kvorum.mvcc.write import WriteTxn
+from kvorum.proto.alarms import damage_status
 from kvorum.proto.kv_pb2 import KeyValue
 from kvorum.proto.rpc_pb2 import (
     CompactionRequest,
@@ -217,7 +221,7 @@ def _range_many(
         rows = index.rows_at(start, end, revision, fetch_max)
     if rows is None:
         return None
-    values = _values_within(store, rows, BYTES_AT_ONCE_MAX) if inline else store.values(rows)
+    values = _values_inline(store, rows) if inline else store.values(rows)
     if values is None:
         return None
     matching = count
@@ -249,7 +253,7 @@ def _range_by_index(
     keys = index.live_keys(request.key, range_bound(request.range_end), selected.fetch_max)
     records, matching = select_records(index.records_of(keys), request, limit)
     rows = [record[:PUT_ROW_BYTES] for record in records]
-    values = _values_within(store, rows, BYTES_AT_ONCE_MAX) if inline else store.values(rows)
+    values = _values_inline(store, rows) if inline else store.values(rows)
     if values is None:
         return None
     tail = range_tail(count, more=0 < limit < matching)
@@ -352,6 +356,7 @@ def apply_put(store: Store, request: PutRequest, *, awaited: bool = True) -> byt
     Raises:
         LeaseNotFoundError: the lease does not exist.
         KeyNotFoundError: ignore_value or ignore_lease for a missing key.
+        StatusError: the previous value is damaged. The key was put.
     """
     lease = request.lease
     if lease and not store.lessor.exists(lease):
@@ -359,7 +364,12 @@ def apply_put(store: Store, request: PutRequest, *, awaited: bool = True) -> byt
     if (request.ignore_value or request.ignore_lease) and not store.index.count(request.key, None):
         raise KeyNotFoundError
     txn = store.begin()
-    body = put_in(store, txn, request, awaited)
+    try:
+        body = put_in(store, txn, request, awaited)
+    except CorruptionError:
+        put_in(store, txn, request, awaited=False)  # raises again if the write needs that value
+        txn.end()
+        raise damage_status() from None
     txn.end()
     return body
 
@@ -390,9 +400,15 @@ def apply_delete_range(store: Store, request: DeleteRangeRequest, *, awaited: bo
 
     Raises:
         AnswerTooLargeError: the response is too large. The keys were deleted.
+        StatusError: a previous value is damaged. The keys were deleted.
     """
     txn = store.begin()
-    body = delete_range_in(store, txn, request, WRITE_RESPONSE_BYTES_MAX if awaited else None)
+    try:
+        body = delete_range_in(store, txn, request, WRITE_RESPONSE_BYTES_MAX if awaited else None)
+    except CorruptionError:
+        delete_range_in(store, txn, request, None)
+        txn.end()
+        raise damage_status() from None
     txn.end()
     if body is None:
         raise AnswerTooLargeError
@@ -422,8 +438,14 @@ def delete_range_in(
     return b"".join(parts)
 
 
-def _values_within(store: Store, rows: list[bytes], max_bytes: int) -> list[bytes] | None:
-    """Return the values of `rows`, or None if they exceed `max_bytes`."""
+def _values_inline(store: Store, rows: list[bytes]) -> list[bytes] | None:
+    return _values_within(store, rows, BYTES_AT_ONCE_MAX, read_deadline_s(INLINE_STEPS_MAX))
+
+
+def _values_within(
+    store: Store, rows: list[bytes], max_bytes: int, end_s: float = math.inf
+) -> list[bytes] | None:
+    """Return the values of `rows`, or None if they exceed `max_bytes` or take until `end_s`."""
     if len(rows) <= SINGLE_KEYS_MAX:  # few enough to read before their size is known
         few = store.values(rows)
         size = sum(map(len, few))
@@ -431,6 +453,8 @@ def _values_within(store: Store, rows: list[bytes], max_bytes: int) -> list[byte
         return few if size <= max_bytes else None
     values: list[bytes] = []
     while len(values) < len(rows):
+        if values and monotonic_s() >= end_s:
+            return None
         batch = store.first_values(rows[len(values) :], max_bytes + 1)
         max_bytes -= sum(map(len, batch))
         if max_bytes < 0:

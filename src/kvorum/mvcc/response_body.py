@@ -7,6 +7,7 @@ to keep them after one.
 
 from __future__ import annotations
 
+import sys
 from collections.abc import Iterator, Mapping
 from typing import NamedTuple
 
@@ -95,22 +96,31 @@ class ResponseBody:
 
         Raises:
             CompactedError: a compaction has revoked the pin.
-            CorruptionError: a row is missing, as it may be after a leader's snapshot.
-            StoppedError: the member has stopped.
+            CorruptionError: a row is damaged.
+            StoppedError: the member has stopped, or a leader's snapshot has taken the rows away.
         """
         for at, part in enumerate(self.parts):
             if part:
                 yield part
             elif at in self._rows:
-                yield b""
-                yield self._read(self._rows[at])
+                yield from self._read(self._rows[at])
 
-    def _read(self, rows: Rows) -> bytes:
+    def _read(self, rows: Rows) -> Iterator[bytes]:
+        joined, values = rows.row_keys, list[bytes]()
+        row_keys = [joined[at : at + PUT_ROW_BYTES] for at in range(0, len(joined), PUT_ROW_BYTES)]
+        while len(values) < len(row_keys):
+            yield b""
+            self._check_rows_stay()
+            values += self._store.first_values(row_keys[len(values) :], sys.maxsize)
+        yield b"".join(encoded_kvs(values, keys_only=rows.keys_only))
+
+    def _check_rows_stay(self) -> None:
+        store = self._store
         assert self._pin is not None
-        if self._store.backend.is_closed:
+        # A pin does not hold back the compaction that comes with a leader's snapshot.
+        if store.backend.is_closed or (
+            store.reloads != self._reloads and store.compact_revision > self._revision
+        ):
             raise StoppedError
         if self._pin.is_revoked:
             raise CompactedError
-        joined = rows.row_keys
-        row_keys = [joined[at : at + PUT_ROW_BYTES] for at in range(0, len(joined), PUT_ROW_BYTES)]
-        return b"".join(encoded_kvs(self._store.values(row_keys), keys_only=rows.keys_only))

@@ -12,6 +12,7 @@ Source: docs/facts/disk.md, "Revisions" and "Compaction".
 
 from __future__ import annotations
 
+import sys
 from collections import deque
 from collections.abc import Callable, Iterator, Sequence, Sized
 from dataclasses import dataclass, field
@@ -33,6 +34,7 @@ from kvorum.mvcc.version_compat import V3_6, Rules
 from kvorum.mvcc.work import value_work
 from kvorum.mvcc.write import WriteTxn
 from kvorum.storage.backend import Backend
+from kvorum.storage.bbolt.pages import ADVICE
 from kvorum.storage.buckets import KEY, META, SCHEDULED_COMPACT_REV
 
 FIRST_REVISION = 1
@@ -207,17 +209,20 @@ class Store:
         """Return the encoded KeyValue of an indexed row.
 
         Raises:
-            CorruptionError: the row is missing from the bucket.
+            CorruptionError: the row is damaged or missing.
         """
         let_threads_run()  # one transaction may read a large value 100,000 times
         stored = self.backend.get(KEY, row)
         if stored is None:
-            raise _lost_row(row)
+            raise self._lost_row(row)
         self.work += value_work(1, len(stored))
         return stored
 
     def first_values(self, rows: Sequence[bytes], size_max: int) -> list[bytes]:
-        """Return the values of the first rows, at least one, until they have `size_max` bytes."""
+        """Return the values of the first rows, at least one, until they have `size_max` bytes.
+
+        A slow disk ends it earlier; see `clock.read_deadline_s`.
+        """
         values = self.backend.revisions_within(rows, size_max)
         if not values:
             return [self.value(rows[0])]  # reports the missing row
@@ -243,10 +248,18 @@ class Store:
 
     def values(self, rows: Sequence[bytes]) -> list[bytes]:
         """Return the encoded KeyValues of indexed rows."""
-        values = self.backend.get_many(KEY, rows)
-        if None in values:
-            raise _lost_row(rows[values.index(None)])
-        return values  # type: ignore[return-value]
+        values: list[bytes] = []
+        while len(values) < len(rows):
+            left = rows[len(values) :]
+            if not (more := self.backend.revisions_within(left, sys.maxsize)):
+                raise self._lost_row(left[0])
+            values += more
+        return values
+
+    def _lost_row(self, row: bytes) -> CorruptionError:
+        error = CorruptionError(self.backend.path, None, f"the row {row.hex()} is missing", ADVICE)
+        self.backend.on_damage(error)
+        return error
 
     def kv_at(self, key: bytes, revision: int) -> bytes | None:
         """Return a key's encoded KeyValue at `revision`, or None if it did not exist.
@@ -328,12 +341,3 @@ class Store:
         while not job.step():
             pass
         return job.result(), job.compact_revision, job.current_revision
-
-
-def _lost_row(row: bytes) -> CorruptionError:
-    return CorruptionError(
-        "bucket key",
-        None,
-        f"the row {row.hex()} is missing",
-        "restore this member from a snapshot or from its peers",
-    )

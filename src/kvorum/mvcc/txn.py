@@ -15,7 +15,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator
 from typing import Any, Final
 
-from kvorum.errors import AnswerTooLargeError, KeyNotFoundError, LeaseNotFoundError
+from kvorum.errors import AnswerTooLargeError, CorruptionError, KeyNotFoundError, LeaseNotFoundError
 from kvorum.mvcc.compares import CompareResults, all_hold
 from kvorum.mvcc.long_reads import range_within
 from kvorum.mvcc.requests import (
@@ -31,6 +31,7 @@ from kvorum.mvcc.requests import (
 )
 from kvorum.mvcc.store import Store
 from kvorum.mvcc.write import WriteTxn
+from kvorum.proto.alarms import damage_status
 from kvorum.proto.intervals import IntervalSet
 from kvorum.proto.rpc_pb2 import (
     PutRequest,
@@ -64,6 +65,7 @@ def apply_txn(
         LeaseNotFoundError: a put names a lease that does not exist.
         FutureRevisionError, CompactedError: a range names an unreadable revision.
         AnswerTooLargeError: the response exceeds `max_response_bytes`. All writes were applied.
+        StatusError: the response needs a damaged value. All writes were applied.
     """
     plan = planned(store, request)
     plan.check(store)
@@ -185,7 +187,13 @@ def _run(store: Store, txn: WriteTxn, plan: Plan, max_response_bytes: int) -> by
                 outer.append((steps, parts))
                 steps, parts = iter(request.steps), [txn_head(request.succeeded)]
                 break
-            op_parts = _run_one(store, txn, kind, request, max_response_bytes)
+            try:
+                op_parts = _run_one(store, txn, kind, request, max_response_bytes)
+            except CorruptionError:  # an operation reads before it writes
+                left = [*(around for around, _ in outer), steps, iter([(kind, request)])]
+                _change(store, txn, _walk(left))
+                txn.end()
+                raise damage_status() from None
             if op_parts is None:
                 _change(store, txn, _walk([*(around for around, _ in outer), steps]))
                 return None

@@ -9,12 +9,13 @@ from __future__ import annotations
 
 from typing import Final
 
-from kvorum.errors import LeaseNotFoundError
+from kvorum.errors import CorruptionError, LeaseNotFoundError
 from kvorum.mvcc.record import is_alive
 from kvorum.mvcc.requests import get_fast, response_head, revision_header
 from kvorum.mvcc.revision import main_of
 from kvorum.mvcc.store import Store
 from kvorum.mvcc.write import put_fast
+from kvorum.proto.alarms import damage_status
 from kvorum.proto.fast_requests import FastTxn
 from kvorum.proto.wire import varint
 
@@ -29,6 +30,7 @@ def compare_and_put(store: Store, request: FastTxn) -> bytes:
 
     Raises:
         LeaseNotFoundError: the put names a lease that does not exist.
+        StatusError: the value that it gets is damaged.
     """
     key, lease = request.key, request.lease
     record = store.index.record(key)
@@ -40,5 +42,8 @@ def compare_and_put(store: Store, request: FastTxn) -> bytes:
         return _PUT_DONE[len(revision)] + revision
     if not request.gets:
         return b""
-    range_body = get_fast(store, key, revision_header(store.revision))
+    try:
+        range_body = get_fast(store, key, revision_header(store.revision))
+    except CorruptionError:
+        raise damage_status() from None
     return response_head(b"\x0a", len(range_body)) + range_body

@@ -12,13 +12,14 @@ from collections.abc import Generator, Sequence
 from itertools import accumulate
 from typing import Final
 
+from kvorum.clock import monotonic_s, read_deadline_s
 from kvorum.errors import TooManyKeysError
 from kvorum.mvcc.checks import SINGLE_KEYS_MAX, Lookup
 from kvorum.mvcc.compares import BY_VALUE
 from kvorum.mvcc.long_reads import begin_range, scan_rows, scan_values
 from kvorum.mvcc.requests import WRITE_RESPONSE_BYTES_MAX, range_bound, selection, selects_by_index
 from kvorum.mvcc.store import Store
-from kvorum.mvcc.work import INLINE_WORK_MAX, OPERATION_WORK, value_work
+from kvorum.mvcc.work import INLINE_STEPS_MAX, INLINE_WORK_MAX, OPERATION_WORK, value_work
 from kvorum.proto.rpc_pb2 import Compare, RangeRequest, TxnRequest
 
 WRITE_KEYS_MAX: Final = 1_000_000
@@ -47,10 +48,10 @@ class DryRun:
         if self._reloads != store.reloads or self._pin.is_revoked:  # its rows may be gone
             self.close()
             self._restart()
-        started = store.work
+        started, end_s = store.work, read_deadline_s(INLINE_STEPS_MAX)
         for predicted in self._steps:
             self.work += predicted
-            if store.work - started >= INLINE_WORK_MAX:
+            if store.work - started >= INLINE_WORK_MAX or monotonic_s() >= end_s:
                 passed = False
                 break
         else:

@@ -16,6 +16,11 @@ OPERATION_WORK: Final = 16
 """Setting up one range or compare."""
 INLINE_WORK_MAX: Final = 4096
 """What one request may do before it yields to the event loop."""
+INLINE_STEPS_MAX: Final = 5
+"""The same as a time, for a slow disk; see `clock.read_deadline_s`.
+
+Time is not counted as work, because the work also decides whether a transaction is refused.
+"""
 
 
 def value_work(count: int, size: int) -> int:

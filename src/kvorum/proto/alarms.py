@@ -4,9 +4,11 @@ from __future__ import annotations
 
 from typing import Final
 
+from kvorum.errors import Code, StatusError
 from kvorum.proto.rpc_pb2 import AlarmType
 
 DISK_STALLED: Final = "etcdserver: disk is stalled"
+DATABASE_DAMAGED: Final = "etcdserver: this member's database is damaged"
 """Among the errors in a Kvorum member's Status, beside its alarms."""
 QUOTA_BYTES_DEFAULT: Final = 2 << 30
 """The quota of a member without --quota-backend-bytes."""
@@ -15,3 +17,8 @@ QUOTA_BYTES_DEFAULT: Final = 2 << 30
 def alarm_name(kind: int) -> str:
     """Return the name of an alarm type, or its number: stock members store unknown types too."""
     return AlarmType.Name(kind) if kind in AlarmType.values() else str(kind)
+
+
+def damage_status() -> StatusError:
+    """Return the error for a request that has met damage. Its client tries another member."""
+    return StatusError(Code.UNAVAILABLE, DATABASE_DAMAGED)

@@ -91,7 +91,6 @@ def read_batches(backend: Backend, rng: Random) -> Comparisons:
         rows = dict(stored) | {key: changes[key] for key in keys}
         values = [rows[key] for key in keys]
         yield f"rows of {keys}", [backend.get(bucket, key) for key in keys], values
-        yield f"rows of {keys}, read at once", backend.get_many(bucket, keys), values
         if is_all:
             chunks = backend.scan(bucket, start, end, chunk_rows=rng.randint(1, WINDOW_ROWS))
             wanted = sorted(row for row in rows.items() if row[1] is not None)

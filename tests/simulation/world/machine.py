@@ -39,6 +39,7 @@ RESTART_S = 1.0
 JOIN_REFUSALS = ("cannot fetch cluster info", "error validating peerURLs", "incompatible with")
 """A member cannot join while its peers are unreachable, or do not know of it yet."""
 INTERNAL_ERRORS = (
+    "the database is damaged",
     "failed to handle a request",
     "failed to handle a peer request",
     "a stream reader crashed",

@@ -158,7 +158,7 @@ def _install_network(patches: Patches, network: Network) -> None:
 
 def _clocks(kernel: Kernel) -> list[tuple[object, object]]:
     def monotonic() -> float:
-        return kernel.thread.process.monotonic()
+        return kernel.thread.process.monotonic() if kernel.thread else 0.0  # a check reads
 
     clocks = {
         "monotonic": monotonic,

@@ -181,3 +181,4 @@ def take_turn(cluster: Cluster, load: Load, kind: str) -> None:
             cluster.restart(index)
             load.wait_rounds(1)
     load.check()
+    assert not any("database is damaged" in member.log_text() for member in cluster.members)

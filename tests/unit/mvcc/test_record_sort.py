@@ -112,7 +112,7 @@ def loaded(monkeypatch: pytest.MonkeyPatch) -> set[bytes]:
 
         monkeypatch.setattr(Backend, name, read)
 
-    for name in ("get", "get_many", "revisions_within"):
+    for name in ("get", "revisions_within"):
         record(name)
     return values
 

@@ -6,6 +6,7 @@ Source: etcd server/etcdmain; docs/facts/flags.md, "Exit codes".
 from __future__ import annotations
 
 import asyncio
+import faulthandler
 import gc
 import os
 import signal
@@ -114,6 +115,8 @@ def main(argv: Sequence[str] | None = None) -> None:
         raise SystemExit("etcd: refusing to run under python -O: assertions protect data integrity")
     die_of_interrupts()
     arguments = list(sys.argv[1:] if argv is None else argv)
+    with suppress(OSError):  # standard error may be closed
+        faulthandler.enable(2)  # a read error under the database's map is a SIGBUS
     unblock_stderr()
     route_warnings(early_logger())
     config, log = prepare(sys.argv[0], arguments, os.environ)

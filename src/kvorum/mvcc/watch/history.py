@@ -14,12 +14,14 @@ from array import array
 from bisect import bisect_left, bisect_right
 from typing import TYPE_CHECKING, Final, final
 
+from kvorum.clock import monotonic_s, read_deadline_s
 from kvorum.errors import CompactedError
 from kvorum.mvcc.history import event_of, frame_of
 from kvorum.mvcc.keyvalue import key_of
 from kvorum.mvcc.revision import first_row, is_tombstone, main_of
 from kvorum.mvcc.watch.index import FRAGMENT, NO_DELETE, NO_PUT, PREV_KV
 from kvorum.mvcc.watch.response import EventResponse
+from kvorum.mvcc.work import INLINE_STEPS_MAX
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Iterator, Sequence
@@ -105,6 +107,7 @@ class HistoryWindow:
 
     __slots__ = (
         "_cohort",
+        "_end_s",
         "_history",
         "_is_index_crowded",
         "_limits",
@@ -127,17 +130,19 @@ class HistoryWindow:
         self.is_large = False  # it has taken more than one round
         self.share = 0.0  # how much it has read of what a round may
         self.work = 0  # in this round; see `WatchLimits.work_per_round_max`
+        self._end_s = read_deadline_s(INLINE_STEPS_MAX)
         self._is_index_crowded = False
         self._size = 0  # the bytes of this round's events
         self._parts: dict[int, Part] = {}  # by first frame; of one group, to bound the memory
         self._parts_group: WatchGroup | None = None
 
     def is_round_over(self) -> bool:
-        return self.work >= self._limits.work_per_round_max
+        return self.work >= self._limits.work_per_round_max or monotonic_s() >= self._end_s
 
     def begin_round(self) -> None:
         """Reset the limits, and drop the responses that one round can build again."""
         self.is_large, self.work, self._size = True, 0, 0
+        self._end_s = read_deadline_s(INLINE_STEPS_MAX)
         self._parts = {
             start: part
             for start, part in self._parts.items()
@@ -154,6 +159,8 @@ class HistoryWindow:
         ahead = first_row(queue.first_from(cohort.revision))
         self.share = 1.0
         for chunk in chunks:
+            if monotonic_s() >= self._end_s:  # a slow disk
+                rows_left = 0
             for row, stored in chunk:
                 if last and main_of(row) != last:
                     self.last_revision = main_of(row) - 1

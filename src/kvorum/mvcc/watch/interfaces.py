@@ -11,6 +11,8 @@ from typing import TYPE_CHECKING, Protocol
 if TYPE_CHECKING:
     from collections.abc import Iterable, Sequence
 
+    from kvorum.errors import WireError
+
 MIB = 1 << 20
 
 
@@ -55,6 +57,9 @@ class StreamSink(Protocol):
 
     def send_parts(self, parts: Sequence[bytes | memoryview]) -> bool:
         """Accept a large WatchResponse as `send` does. Each part consists of whole fields."""
+
+    def fail(self, error: WireError) -> None:
+        """End the call with an error. The stream is already closed."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -114,7 +114,7 @@ class PlanExecutor:
             open_journal("member", view.id, view.client_urls),
             SETTLE_S_MAX,
             problems_of=lambda view: (
-                [] if len(view.healthy) >= view.quorum else view.find_problems()
+                [] if len(view.voting) >= view.quorum else view.find_problems()
             ),
             voters_of=lambda view: view.healthy,
             leaving=leaving,

@@ -151,7 +151,7 @@ def plan_replace(
             f"{old.label} is the replacement that an unfinished run has added, and is unreachable",
             f"start it, and run the same command again; to replace it too, pass its ID {old.id:x}",
         )
-    if old in view.healthy:
+    if old in view.voting:
         steps = plan_add(view, new)
         _check_can_add(view, [new] if steps else [])  # a replacement that votes must be healthy
         return [*steps, Step(Action.REMOVE, old)]
@@ -281,9 +281,9 @@ def _check_quorum(view: ClusterView) -> None:
         raise RefusedError(
             f"the quorum works, but {names} cannot be checked from here", view.remedy
         )
-    if len(view.healthy) < view.quorum:
+    if len(view.voting) < view.quorum:
         raise RefusedError(
-            f"only {len(view.healthy)} of {len(view.voters)} voting members are healthy: a "
+            f"only {len(view.voting)} of {len(view.voters)} voting members are healthy: a "
             "membership change needs quorum",
             "restart the others; if they are lost permanently, see `kvorum recover-quorum`",
         )
@@ -294,7 +294,7 @@ def check_can_remove(view: ClusterView, leaving: Sequence[MemberView]) -> None:
     _check_quorum(view)
     ids = {member.id for member in leaving}  # they may be from an earlier view, with another status
     voters = [member for member in view.voters if member.id not in ids]
-    healthy = [member for member in view.healthy if member.id not in ids]
+    healthy = [member for member in view.voting if member.id not in ids]
     names = ", ".join(member.label for member in leaving)
     if not voters:
         raise RefusedError(
@@ -339,7 +339,7 @@ def _check_can_add(
         if member is not without and not any(each.is_at(member) for each in new)
     ]
     unhealthy = [
-        member for member in settled if not member.is_learner and member not in view.healthy
+        member for member in settled if not member.is_learner and member not in view.voting
     ]
     if unhealthy:
         raise RefusedError(

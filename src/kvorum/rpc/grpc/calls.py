@@ -18,6 +18,7 @@ from google.protobuf.message import DecodeError as ProtobufDecodeError
 from kvorum.clock import monotonic_s
 from kvorum.errors import (
     Code,
+    CorruptionError,
     DeadlineError,
     NoLeaderError,
     StatusError,
@@ -30,6 +31,7 @@ from kvorum.http2.headers import Headers
 from kvorum.http2.streams import Stream
 from kvorum.logs.logger import Logger
 from kvorum.proto import strict
+from kvorum.proto.alarms import damage_status
 from kvorum.proto.fast_path import FastParsers
 from kvorum.rpc.grpc.deadlines import Deadlines
 from kvorum.rpc.grpc.frames import HEAD_BYTES, FrameReader, check_encoding
@@ -171,9 +173,11 @@ class CallServer:
 
     def as_wire_error(self, error: BaseException) -> WireError:
         """Map an exception from a method to a gRPC status."""
-        if not isinstance(error, (WireError, ProtobufDecodeError)):
+        if not isinstance(error, (WireError, ProtobufDecodeError, CorruptionError)):
             return self.failed(error)
         drop_tracebacks(error)
+        if isinstance(error, CorruptionError):  # the member has logged it
+            return damage_status()
         return error if isinstance(error, WireError) else malformed(str(error))
 
     def failed(self, error: BaseException) -> StatusError:

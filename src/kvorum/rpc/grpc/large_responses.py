@@ -12,7 +12,7 @@ from __future__ import annotations
 from typing import Final
 
 from kvorum.clock import monotonic_s
-from kvorum.errors import CompactedError, KvorumError
+from kvorum.errors import CompactedError, CorruptionError, KvorumError
 from kvorum.http2.errors import ErrorCode
 from kvorum.http2.streams import Stream
 from kvorum.rpc.grpc.deadlines import Deadlines
@@ -61,6 +61,8 @@ def lost_rows_reason(error: Exception) -> str:
     """Explain an error that a response has raised for its next part."""
     if isinstance(error, CompactedError):
         return "it has delayed a compaction for too long"
+    if isinstance(error, CorruptionError):
+        return "the database is damaged"
     return "the database was replaced or closed"
 
 

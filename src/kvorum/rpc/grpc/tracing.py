@@ -11,9 +11,10 @@ import asyncio
 from collections.abc import Awaitable
 from typing import Any, Protocol
 
-from kvorum.errors import Code, WireError, status_of
+from kvorum.errors import Code, CorruptionError, WireError, status_of
 from kvorum.http2.headers import DecodedHeaders, Headers
 from kvorum.http2.streams import Stream
+from kvorum.proto.alarms import damage_status
 from kvorum.rpc.grpc.calls import CallServer, SettledMethod, StreamCall, UnaryMethod
 from kvorum.rpc.grpc.unary import UnaryCall
 from kvorum.rpc.metrics.calls import MethodMetrics
@@ -132,6 +133,8 @@ def traced_unary(method: SettledMethod, tracer: Tracer, path: str) -> SettledMet
 def _status(error: BaseException | None) -> tuple[int, str]:
     if error is None:
         return Code.OK, ""
+    if isinstance(error, CorruptionError):
+        error = damage_status()
     if isinstance(error, WireError):
         return status_of(error), error.message
     return Code.INTERNAL, "internal error"

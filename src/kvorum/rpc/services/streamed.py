@@ -6,8 +6,9 @@ import asyncio
 from collections.abc import Awaitable, Callable
 from typing import Any
 
-from kvorum.errors import Code, StatusError, WireError
+from kvorum.errors import Code, CorruptionError, StatusError, WireError
 from kvorum.logs.logger import Logger
+from kvorum.proto.alarms import damage_status
 from kvorum.rpc.grpc.routing import Call
 from kvorum.server.interfaces.coroutines import cancel_and_forget
 
@@ -64,6 +65,8 @@ class ServerStreamingCall:
             await self._handler(request, self)
         except WireError as error:
             self._call.finish(error)
+        except CorruptionError:
+            self._call.finish(damage_status())
         except Exception as error:
             self._log.error("failed to handle a request", error=error)
             self._call.finish(StatusError(Code.INTERNAL, "internal error; see the server log"))

@@ -4,10 +4,12 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable
+from contextlib import suppress
 from typing import Any, Final
 
 from kvorum.errors import (
     Code,
+    CorruptionError,
     NoLeaderError,
     RequestTimeoutError,
     StatusError,
@@ -15,7 +17,13 @@ from kvorum.errors import (
     WireError,
 )
 from kvorum.proto import entries
-from kvorum.proto.alarms import DISK_STALLED, QUOTA_BYTES_DEFAULT, alarm_name
+from kvorum.proto.alarms import (
+    DATABASE_DAMAGED,
+    DISK_STALLED,
+    QUOTA_BYTES_DEFAULT,
+    alarm_name,
+    damage_status,
+)
 from kvorum.proto.rpc_pb2 import AlarmRequest, AlarmType
 from kvorum.proto.versions import VERSION_NOT_DECIDED, Version
 from kvorum.server.api.authorization import Access
@@ -123,9 +131,12 @@ class MaintenanceApi:
                 raise StoppedError
             if self._node.is_stalled:
                 raise StatusError(Code.UNAVAILABLE, DISK_STALLED)
+            if self._maintenance.damage.is_known and not self._node.is_only_voter():
+                raise damage_status()
             await self._reads.wait_linearizable()
         self._state.store.index.count(b"\0", b"")
-        self._state.backend.range(META, b"", None, 1)  # raises if the file is unreadable
+        with suppress(CorruptionError):  # a damaged member must stay live, and go on voting
+            self._state.backend.range(META, b"", None, 1)  # raises after a failed commit
 
     def is_serving(self) -> bool:
         stops = self._options.stop_grpc_service_on_defrag
@@ -163,6 +174,7 @@ class MaintenanceApi:
             "errors": [
                 *([] if raft.lead else [NoLeaderError.text]),
                 *([DISK_STALLED] if self._node.is_stalled else []),
+                *([DATABASE_DAMAGED] if self._maintenance.damage.is_known else []),
                 *map(alarm_text, state.alarms.active()),
             ],
         }
@@ -189,7 +201,10 @@ class MaintenanceApi:
 
     def _storage_version(self) -> str:
         """Return the storage version, or "" while the cluster version is unset."""
-        stored = self._state.backend.get(META, STORAGE_VERSION)
+        try:
+            stored = self._state.backend.get(META, STORAGE_VERSION)
+        except CorruptionError:
+            return ""  # Status has to report the damage
         if stored is not None:
             return stored.decode()
         # Older formats store no version.

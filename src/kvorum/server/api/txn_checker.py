@@ -8,7 +8,7 @@ from contextlib import closing
 from kvorum.mvcc import checks
 from kvorum.mvcc.store import Store
 from kvorum.mvcc.txn_limits import DryRun
-from kvorum.proto.rpc_pb2 import TxnRequest
+from kvorum.proto.rpc_pb2 import Compare, TxnRequest
 from kvorum.server.scheduling.fair_semaphore import FairSemaphore
 from kvorum.server.scheduling.inline_reads import RangeReader
 from kvorum.server.scheduling.time_budget import current_client, next_turn
@@ -32,8 +32,12 @@ class TxnChecker:
 
         Raises:
             TooManyKeysError
+            CorruptionError: it compares a damaged value. Applying it would stop this member.
         """
         if checks.is_small(lookups):
+            for lookup in lookups:
+                if isinstance(lookup, Compare):
+                    self._store.kv_at(lookup.key, self._store.revision)
             return True
         if self._range_reader.is_busy:
             return False

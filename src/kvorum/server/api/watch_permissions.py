@@ -16,9 +16,10 @@ from typing import Final, final
 
 from kvorum.auth import AuthInfo
 from kvorum.clock import monotonic_s
-from kvorum.errors import PermissionDeniedError
+from kvorum.errors import CorruptionError, PermissionDeniedError
 from kvorum.logs.logger import Logger
 from kvorum.mvcc.watch.stream import Watcher, WatchStream
+from kvorum.proto.alarms import damage_status
 from kvorum.proto.rpc_pb2 import WatchCreateRequest
 from kvorum.server.api.authorization import Access, status_text
 from kvorum.server.apply.state import State
@@ -118,4 +119,7 @@ class WatchPermissions:
                 elif watcher.home is not None:  # else it has ended already
                     stream.cancel(watcher.watch_id, _DENIED)
                     self._cancelled_count += 1
+            except CorruptionError:
+                stream.fail(damage_status())
+                return
             yield

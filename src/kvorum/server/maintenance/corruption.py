@@ -20,7 +20,7 @@ from dataclasses import dataclass
 
 from kvorum.cluster.ids import hex_id
 from kvorum.cluster.members import Cluster
-from kvorum.errors import KvorumError, WireError
+from kvorum.errors import KvorumError, StatusError, WireError
 from kvorum.logs.logger import Logger
 from kvorum.mvcc.compaction_hash import CompactionHash, CompactionHashes
 from kvorum.server.interfaces.peers import PeerApiClient, PeerError
@@ -88,7 +88,11 @@ class CorruptionChecker:
         """
         name = hex_id(self._member_id)
         self._log.info("starting initial corruption check", local_member_id=name)
-        ours = await self._hash_here(0)
+        try:
+            ours = await self._hash_here(0)
+        except StatusError as error:  # no read serves the damage, and a quorum may need the member
+            self._log.warn("skipped initial corruption check", local_member_id=name, error=error)
+            return
         differing = 0
         for theirs in await self._fetch_peer_hashes(ours.revision):
             if theirs.value == ours.value or not ours.is_settled:

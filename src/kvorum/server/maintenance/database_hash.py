@@ -9,6 +9,7 @@ from kvorum.clock import monotonic_s
 from kvorum.errors import Code, CorruptionError, StatusError, describe_error
 from kvorum.mvcc.hashing import hash_database
 from kvorum.mvcc.store import Store
+from kvorum.proto.alarms import damage_status
 from kvorum.server.metrics.counters import MemberCounters
 from kvorum.server.scheduling.time_budget import Background, next_turn
 from kvorum.storage.bbolt import BoltFile
@@ -46,7 +47,10 @@ class DatabaseHash:
                 await self._wait_committed()
                 try:
                     self._last = (self._begun_count, await self._hash_last_commit())
-                except (CorruptionError, OSError) as error:
+                except CorruptionError as error:
+                    self._store.backend.on_damage(error)
+                    raise damage_status() from None
+                except OSError as error:
                     reason = describe_error(error)
                     raise StatusError(Code.UNKNOWN, f"etcdserver: {reason}") from error
                 self._counters.hash_s.observe(monotonic_s() - started_s)

@@ -25,6 +25,7 @@ from typing import BinaryIO, Final
 from kvorum.clock import monotonic_s
 from kvorum.datadir.stored_state import TEMP_PREFIX
 from kvorum.durable import discard, fsync_directory
+from kvorum.errors import CorruptionError
 from kvorum.golang.text import duration_text
 from kvorum.logs.logger import Logger
 from kvorum.mvcc.saved_index import MARK_BYTES, Saving
@@ -152,9 +153,12 @@ class IndexSaver:
         """Write and install the file. With `is_last`, commit here: the timer has stopped."""
         store, started_s = self._store, monotonic_s()
         mark = secrets.token_bytes(MARK_BYTES)
+        try:
+            saving = Saving(store, mark)
+        except CorruptionError:
+            return
         store.backend.set_stamp((store.backend.stamp or b"")[-MARK_BYTES:] + mark)
         batch = store.backend.expedite()
-        saving = Saving(store, mark)
         work = self._path.with_name(f"{TEMP_PREFIX}.keys.{mark.hex()}")
         try:
             await self._write(saving, work)
@@ -166,7 +170,7 @@ class IndexSaver:
             if saving.is_void:
                 return
             await asyncio.to_thread(self._install, work)
-        except (OSError, CommitFailedError) as error:
+        except (OSError, CommitFailedError, CorruptionError) as error:
             name_files(error)
             self._log.warn("failed to save the key index", path=str(self._path), error=error)
             return

@@ -6,8 +6,10 @@ import asyncio
 from typing import NamedTuple
 
 from kvorum.clock import monotonic_s
+from kvorum.errors import CorruptionError
 from kvorum.mvcc.hashing import HashKV
 from kvorum.mvcc.store import Store
+from kvorum.proto.alarms import damage_status
 from kvorum.server.apply.compaction_pace import COMPACTION_POLL_S
 from kvorum.server.metrics.counters import MemberCounters
 from kvorum.server.scheduling.time_budget import Background, next_turn
@@ -51,6 +53,7 @@ class KeyHashes:
 
         Raises:
             CompactedError, FutureRevisionError
+            StatusError: the database is damaged.
         """
         store = self._store
         if revision > 0:  # for a compaction, 0 is a real revision and not "current"
@@ -78,6 +81,8 @@ class KeyHashes:
                 while not run.is_done and not job.is_void:
                     run.is_done = job.step()
                     await next_turn(Background.HASH)
+        except CorruptionError:
+            raise damage_status() from None
         finally:
             run.waiters -= 1
             if not run.waiters:

@@ -163,16 +163,25 @@ class Leadership:
 
     def transfer_on_stall(self, waited_s: float) -> None:
         """Start a transfer, because this leader's disk has been stalled for `waited_s`."""
+        self._start_transfer("WAL writes are stalled", waited=duration_text(waited_s))
+
+    def transfer_on_damage(self) -> bool:
+        """Start a transfer if this member leads, and return whether one has started."""
+        is_leader = self._node.leader_id() == self._own_id
+        return is_leader and self._start_transfer("this member is damaged")
+
+    def _start_transfer(self, reason: str, **fields: str) -> bool:
         transferee = self._choose_transferee()
         if transferee is None or self._node.is_transferring():
-            return
+            return False
         self._log.warn(
-            "WAL writes are stalled; transferring leadership",
-            waited=duration_text(waited_s),
+            f"{reason}; transferring leadership",
+            **fields,
             local_member_id=hex_id(self._own_id),
             transferee_member_id=hex_id(transferee.id),
         )
         self._node.transfer_leader(transferee.id)
+        return True
 
     def _choose_transferee(self) -> Member | None:
         """Return the longest-connected of the voters that have stored the most entries.

@@ -308,6 +308,19 @@ SPACE: tuple[Family, ...] = (
 )
 """Kvorum only: see `server.maintenance.quota_forecast`."""
 
+SCRUB: tuple[Family, ...] = (
+    gauge("kvorum_db_damaged", "1 from when damage in the database is met until a clean scrub."),
+    gauge(
+        "kvorum_db_leaves_without_checksums",
+        "Leaf pages that another program wrote, and that have no checksums yet.",
+    ),
+    gauge(
+        "kvorum_db_last_scrub_timestamp_seconds",
+        "Unix time at which the last scrub of the database ended; 0 before the first.",
+    ),
+)
+"""Kvorum only: see `server.maintenance.scrubber`."""
+
 MEMBER_FAMILIES: tuple[Family, ...] = (
     *SERVER,
     *LEASES,
@@ -317,5 +330,6 @@ MEMBER_FAMILIES: tuple[Family, ...] = (
     *ABSENT,
     *LONG_READS,
     *SPACE,
+    *SCRUB,
     *TLS,
 )

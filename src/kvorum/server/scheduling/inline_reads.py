@@ -10,14 +10,14 @@ from collections.abc import Callable
 from typing import Any, Final, Protocol
 
 from kvorum.auth import AuthStore
-from kvorum.clock import monotonic_s
+from kvorum.clock import monotonic_s, read_deadline_s
 from kvorum.errors import AnswerTooLargeError, UserEmptyError, WireError
 from kvorum.histogram import Histogram
 from kvorum.mvcc import requests
 from kvorum.mvcc.checks import SINGLE_KEYS_MAX
 from kvorum.mvcc.long_reads import Steps, long_range, long_txn, range_keys, txn_inline
 from kvorum.mvcc.store import Store
-from kvorum.mvcc.work import BYTES_PER_WORK, INLINE_WORK_MAX
+from kvorum.mvcc.work import BYTES_PER_WORK, INLINE_STEPS_MAX, INLINE_WORK_MAX
 from kvorum.proto.fast_requests import FastGet
 from kvorum.proto.rpc_pb2 import (
     RangeRequest,
@@ -31,7 +31,10 @@ TURN_WORK_MAX: Final = 4 * INLINE_WORK_MAX
 SHORT_RANGE_KEYS_MAX: Final = 64
 """While long work is queued, a range of more keys joins it. Else lists would outrun the budget."""
 SMALL_GET_BYTES_MAX: Final = 4096
-"""Gets up to this size cost no more than their request, and are not counted."""
+SMALL_GET_S_MAX: Final = 0.0001
+"""Gets up to this size and time cost no more than their request, and are not counted."""
+TURN_STEPS_MAX: Final = 4 * INLINE_STEPS_MAX
+"""`TURN_WORK_MAX` as a time, for a slow disk."""
 
 
 class SlowReadLog(Protocol):
@@ -75,6 +78,7 @@ class RangeReader:
         self._ranges_s = ranges_s
         self._failed_s = failed_s
         self._turn_work = 0
+        self._turn_end_s = 0.0
 
     @property
     def is_busy(self) -> bool:
@@ -85,6 +89,9 @@ class RangeReader:
         """Count work that was done inline in this iteration of the loop."""
         if work and not self._turn_work:
             asyncio.get_running_loop().call_soon(self._end_turn)
+            self._turn_end_s = read_deadline_s(TURN_STEPS_MAX)
+        elif work and monotonic_s() >= self._turn_end_s:
+            work = TURN_WORK_MAX
         self._turn_work += work
 
     def _end_turn(self) -> None:
@@ -96,9 +103,9 @@ class RangeReader:
             return self.range(RangeRequest(key=request.key, serializable=request.serializable))
         store, started_s = self._store, monotonic_s()
         response = requests.get_fast(store, request.key, self._header_at(store.revision))
-        if len(response) > SMALL_GET_BYTES_MAX:
-            self.charge(len(response) // BYTES_PER_WORK)
         took_s = monotonic_s() - started_s
+        if len(response) > SMALL_GET_BYTES_MAX or took_s > SMALL_GET_S_MAX:
+            self.charge(1 + len(response) // BYTES_PER_WORK)
         self._ranges_s.observe(took_s)
         if took_s > self._slow.limit_s:
             self._slow.read(took_s, request, response)

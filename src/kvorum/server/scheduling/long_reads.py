@@ -40,7 +40,7 @@ from functools import partial
 from itertools import islice, takewhile
 from typing import Any, Final
 
-from kvorum.clock import monotonic_s
+from kvorum.clock import monotonic_s, read_deadline_s
 from kvorum.errors import Code, LongReadRefusedError, StatusError, WireError
 from kvorum.mvcc.long_reads import STEP_BYTES, Steps
 from kvorum.mvcc.response_body import Chunks, ResponseBody
@@ -441,8 +441,11 @@ class LongReads:
                 return
             assert job.steps is not None
             work_max, bytes_max = store.work + STEP_WORK, job.held_bytes + STEP_BYTES
+            end_s = read_deadline_s()
             while store.work < work_max and job.held_bytes < bytes_max:
                 self._grow(job, next(job.steps))
+                if monotonic_s() >= end_s:  # a slow disk
+                    break
             _check_size(job.held_bytes)
         except StopIteration as end:
             self._respond(job, end.value)

@@ -28,6 +28,7 @@ from kvorum.cluster.members import Cluster
 from kvorum.cluster.store import MembershipStore
 from kvorum.datadir.stored_state import encode_conf_state
 from kvorum.durable import discard, fsync_directory
+from kvorum.errors import CorruptionError
 from kvorum.mvcc.index import KeyIndex
 from kvorum.mvcc.restore import StoredIndex, free_incrementally, read_index
 from kvorum.proto.raftpb import Snapshot
@@ -40,11 +41,13 @@ from kvorum.storage.bbolt.engine import Engine
 from kvorum.storage.buckets import (
     CONF_STATE,
     CONSISTENT_INDEX,
+    KEY,
     META,
     STORAGE_VERSION,
     TERM,
     encode_u64,
 )
+from kvorum.storage.files import check_rows
 from kvorum.wal import SnapshotFiles, Wal, WalSnapshot
 
 TEMPORARY_PREFIX: Final = "tmp"
@@ -160,8 +163,13 @@ class SnapshotInstaller:
         try:
             await run_steps(engine.load(), Background.SNAPSHOT)
             with BoltFile.open(download, lock=False) as database:
+                await run_steps(check_rows(database, but=KEY.name), Background.SNAPSHOT)
                 stored = await run_steps(read_index(database), Background.SNAPSHOT)
             await run_to_completion(asyncio.to_thread(self._store, engine, snapshot))
+        except CorruptionError as error:
+            engine.close()
+            advice = "the sender's database is damaged, or the transfer has changed it"
+            raise CorruptionError(error.path, error.offset, error.reason, advice) from error
         except BaseException:
             engine.close()
             raise

@@ -23,7 +23,7 @@ from kvorum.golang.text import format_size
 from kvorum.histogram import Histogram
 from kvorum.logs.logger import Logger
 from kvorum.server.workers.output import WorkerOutput
-from kvorum.server.workers.pool import failure_reason, start_reader, wait_committed
+from kvorum.server.workers.pool import start_reader, wait_committed, worker_failure
 from kvorum.server.workers.snapshot import HEAD, Format
 from kvorum.storage.backend import Backend
 from kvorum.storage.snapshot_stream import TRAILER_BYTES
@@ -54,7 +54,9 @@ class SnapshotSource:
         reader: WorkerOutput,
         end: Callable[[SnapshotSource], None],
         form: Format,
+        backend: Backend,
     ) -> None:
+        self._backend = backend
         self._form = form
         self._process = process
         self._reader = reader
@@ -164,8 +166,8 @@ class SnapshotSource:
         if self._closing is not None:
             return StoppedError()
         await self._wait_exit()
-        reason = failure_reason(self._process)
-        return StatusError(Code.INTERNAL, f"etcdserver: the snapshot could not be built: {reason}")
+        text = "the snapshot could not be built"
+        return worker_failure(self._process, self._backend, Code.INTERNAL, text)
 
 
 class SnapshotSources:
@@ -251,6 +253,6 @@ class SnapshotSources:
             if ended is not None:
                 ended()
 
-        source = SnapshotSource(process, reader, end, form)
+        source = SnapshotSource(process, reader, end, form, self._backend)
         self._open.add(source)
         return source

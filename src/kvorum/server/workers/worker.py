@@ -10,11 +10,12 @@ import sys
 from collections.abc import Callable
 from pathlib import Path
 
-from kvorum.errors import KvorumError, describe_error
+from kvorum.errors import CorruptionError, KvorumError, describe_error
 from kvorum.storage.bbolt import BoltFile
 from kvorum.storage.bbolt.format import unpack_meta
 
 STDIN, STDOUT = 0, 1
+EXIT_DAMAGED = 3
 
 
 class NotWantedError(Exception):
@@ -34,6 +35,9 @@ def run_worker(work: Callable[[BoltFile, list[str]], None], arguments: list[str]
             work(source, own)
     except NotWantedError, BrokenPipeError:
         return 1
+    except CorruptionError as error:
+        sys.stderr.write(f"{error.reason}\n")
+        return EXIT_DAMAGED
     except (KvorumError, OSError, MemoryError) as error:
         sys.stderr.write(f"{describe_error(error)}\n")
         return 1

@@ -60,15 +60,23 @@ async def test_reading_client_gets_whole_response() -> None:
     assert not asked.client.server.methods.app.deadlines
 
 
-async def test_response_whose_rows_are_gone_is_reset() -> None:
+@pytest.mark.parametrize("is_replaced", [True, False])
+async def test_response_whose_rows_are_gone_is_reset(is_replaced: bool) -> None:
+    """After a leader's snapshot, that is no damage."""
     asked = Asked(reads=True)
     with open_client(7, 8) as empty:
         asked.resolve([b"head", b""], {1: Rows(bytes(PUT_ROW_BYTES), 100, False)}, empty.store)
+        empty.store.backend.on_damage = (reports := []).append
+        if is_replaced:
+            empty.put(b"k")
+            empty.store.compact(2)
+            empty.store.reload(empty.store.backend)
         await async_wait_until(lambda: asked.reasons)
     asked.client.exchange()
     response = asked.client.responses[asked.stream]
     assert (response.reset, response.ended) == (ErrorCode.REFUSED_STREAM, False)
-    assert asked.reasons == ["the database was replaced or closed"]
+    reason = "was replaced or closed" if is_replaced else "is damaged"
+    assert (asked.reasons, bool(reports)) == ([f"the database {reason}"], not is_replaced)
     await async_wait_until(lambda: asked.held_bytes == 0)
 
 

@@ -64,8 +64,9 @@ async def test_hash_of_damaged_page_fails_and_member_serves_on(server):
     view.release()
     header = os.pread(fd, 8, offset)
     os.pwrite(fd, bytes(8), offset)
-    with pytest.raises(StatusError, match="self identifies as 0"):
+    with pytest.raises(StatusError, match="database is damaged"):
         await server.api.hash_database()
+    assert server.maintenance.damage.is_known
     os.pwrite(fd, header, offset)
     os.close(fd)
     assert backend.open_readers() == 1

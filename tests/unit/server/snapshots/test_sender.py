@@ -17,6 +17,7 @@ import pytest
 
 from kvorum.errors import Code, StatusError, StoppedError
 from kvorum.logs.logger import NO_LOG
+from kvorum.proto.alarms import DATABASE_DAMAGED
 from kvorum.proto.raftpb import Message, MessageType, Snapshot
 from kvorum.server.snapshots import sender as snapshot_sending
 from kvorum.server.snapshots.sender import (
@@ -158,8 +159,10 @@ async def test_damaged_database_is_reported(backend: Backend, sources: SnapshotS
     backend.commit()
     with backend.path.open("r+b") as file:
         os.pwrite(file.fileno(), bytes(100_000), backend.size() // 2)
-    with pytest.raises(StatusError, match=f"could not be built: .*{backend.path}.* page"):
+    backend.on_damage = (reports := []).append
+    with pytest.raises(StatusError, match=DATABASE_DAMAGED):
         await sources.open()
+    assert [(one.path, one.reason[:5]) for one in reports] == [(backend.path, "page ")]
     assert (children(), backend.open_readers()) == ([], 1)
 
 

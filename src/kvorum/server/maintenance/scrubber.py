@@ -1,0 +1,150 @@
+"""The scrub: reads the whole database in the background, to find damage before a client does.
+
+It also gives checksums to the leaves that lack them. For that it puts one row of such a leaf again,
+unchanged, and an ordinary commit then writes the leaf anew.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Awaitable, Callable
+from contextlib import suppress
+from typing import Final
+
+from kvorum.clock import monotonic_s, unix_ms
+from kvorum.errors import CorruptionError, StoppedError
+from kvorum.logs.logger import Logger
+from kvorum.server.maintenance.damage import Damage
+from kvorum.server.metrics.family import Values
+from kvorum.server.scheduling.time_budget import Background, next_turn
+from kvorum.storage.backend import Backend
+from kvorum.storage.buckets import BUCKETS, Bucket
+
+START_DELAY_S: Final = 5.0
+"""The clients that reconnect after a start go first."""
+INTERVAL_S: Final = 24 * 3600.0
+POLL_S: Final = 1.0
+PAUSE_FACTOR: Final = 9
+PAUSE_S_MAX: Final = 0.1
+"""The pause after a step, as a multiple of its time. It leaves the core and the disk to others."""
+COMMIT_BYTES_MAX: Final = 512 * 1024
+COMMIT_SHARE: Final = 64
+"""What it adds to one commit, also as a share of the file, which may grow by twice as much."""
+COMMIT_PAUSE_S: Final = 0.05
+QUOTA_SHARE: Final = 0.9
+"""It writes nothing to a file that has reached this share of the quota."""
+
+
+class Scrubber:
+    """Scrubs soon after the start and then daily, and again at once while that could change things.
+
+    Args:
+        quota_bytes: 0 if there is none.
+        may_write: returns False during NOSPACE, and after Raft has stopped.
+        wait_committed: waits until all that was put is committed.
+        failed: called with a fatal error.
+    """
+
+    def __init__(
+        self,
+        backend: Backend,
+        damage: Damage,
+        quota_bytes: int,
+        *,
+        may_write: Callable[[], bool],
+        wait_committed: Callable[[], Awaitable[None]],
+        failed: Callable[[BaseException], None],
+        log: Logger,
+    ) -> None:
+        self._backend = backend
+        self._damage = damage
+        self._quota_bytes = quota_bytes
+        self._may_write = may_write
+        self._wait_committed = wait_committed
+        self._failed = failed
+        self._log = log
+        self._task: asyncio.Task[None] | None = None
+        self._added_bytes = 0
+        """Of the leaves that the next commit is to write anew."""
+        self._ended_unix_s = 0.0
+
+    def start(self) -> None:
+        self._task = asyncio.ensure_future(self._run())
+
+    def stop(self) -> None:
+        if self._task is not None:
+            self._task.cancel()
+
+    def values(self) -> Values:
+        return {
+            "kvorum_db_damaged": int(self._damage.is_known),
+            "kvorum_db_leaves_without_checksums": self._backend.unchecked_leaves,
+            "kvorum_db_last_scrub_timestamp_seconds": self._ended_unix_s,
+        }
+
+    async def _run(self) -> None:
+        await asyncio.sleep(START_DELAY_S)
+        try:
+            while True:
+                started_s = monotonic_s()
+                try:
+                    await self.scrub()
+                except OSError as error:
+                    self._log.warn("failed to scrub the database", error=error)
+                ended_s = monotonic_s()
+                await asyncio.sleep(max(POLL_S, ended_s - started_s))
+                while not self._is_due(ended_s):  # noqa: ASYNC110
+                    await asyncio.sleep(POLL_S)
+        except StoppedError:
+            return
+        except Exception as error:
+            self._failed(error)
+
+    def _is_due(self, ended_s: float) -> bool:
+        # A compaction, a write or a leader's snapshot may have taken the damage away.
+        if self._damage.is_known or (self._backend.unchecked_leaves and self._has_room()):
+            return True
+        return monotonic_s() >= ended_s + INTERVAL_S
+
+    def _has_room(self) -> bool:
+        """Return whether it may write. A pinned view would keep the old pages from being reused."""
+        backend = self._backend
+        if self._quota_bytes and backend.size() >= QUOTA_SHARE * self._quota_bytes:
+            return False
+        return backend.open_readers() == 1 and not backend.is_rewriting and self._may_write()
+
+    async def scrub(self) -> None:
+        """Check every page of every bucket once."""
+        reports_count = self._damage.reports_count
+        for bucket in BUCKETS:
+            start: bytes | None = b""
+            while start is not None:
+                start = await self._step(bucket, start)
+        await self._commit()
+        self._ended_unix_s = unix_ms() / 1000
+        if self._damage.reports_count == reports_count:
+            self._damage.end()
+
+    async def _step(self, bucket: Bucket, start: bytes) -> bytes | None:
+        """Take a step and pause. Returns where the next one starts."""
+        await next_turn(Background.SCRUB)
+        backend, started_s = self._backend, monotonic_s()
+        scrubbed = backend.scrub(bucket, start)
+        for error in scrubbed.errors:
+            self._damage.report(error)
+        for key, size_bytes in scrubbed.unchecked if self._has_room() else ():
+            if self._added_bytes >= min(COMMIT_BYTES_MAX, backend.size() // COMMIT_SHARE):
+                await self._commit()
+                return key
+            with suppress(CorruptionError):
+                if (value := backend.get(bucket, key)) is not None:  # else a commit is due anyway
+                    backend.put(bucket, key, value)
+            self._added_bytes += size_bytes
+        await asyncio.sleep(min(PAUSE_FACTOR * (monotonic_s() - started_s), PAUSE_S_MAX))
+        return scrubbed.next_key
+
+    async def _commit(self) -> None:
+        if self._added_bytes:
+            await asyncio.sleep(COMMIT_PAUSE_S)  # under load, a commit comes by itself
+            await self._wait_committed()
+            self._added_bytes = 0

@@ -1,0 +1,147 @@
+"""A disk changes a bit in the database of a running member."""
+
+from __future__ import annotations
+
+import os
+import signal
+
+import pytest
+
+from kvorum import Etcd
+from tests.support.background import background_runs, start_with_printed_flags
+from tests.support.cluster import start_cluster
+from tests.support.commands import etcdctl
+from tests.support.ops_cli import FAILED, REFUSED, answer_of, kvorum
+from tests.support.params import extended
+from tests.support.runbook.endpoints import at
+from tests.support.runbook.writer import Writer
+from tests.support.servers import free_port, start_server
+from tests.support.storage.bbolt.damage import flip_after
+
+VALUES = {f"/app/{number}": f"balance of {number};" + "x" * 900 for number in range(10, 40)}
+
+
+def fill(members):
+    with Etcd([member.client_url for member in members]) as etcd:
+        for key, value in VALUES.items():
+            etcd.put(key, value)
+    for member in members:  # a read catches up, and a hash waits for the commit
+        assert member.request("/v3/kv/range", '{"key": "YQ=="}').status == 200
+        assert member.request("/v3/maintenance/hash", "{}").status == 200
+
+
+def database_of(member):
+    return member.data_dir / "member/snap/db"
+
+
+def damage(member, number):
+    flip_after(database_of(member), b"balance of %d" % number)
+    done = etcdctl(
+        f"--endpoints={member.client_url}", "--command-timeout=1s", "get", f"/app/{number}"
+    )
+    assert (done.returncode, done.stdout) == (1, ""), done.stderr
+    assert member.metric("kvorum_db_damaged") == 1
+
+
+def values_in(endpoints):
+    with Etcd(endpoints) as etcd:
+        return {key: etcd.get(key) for key in VALUES}
+
+
+def replace(cluster, begin, index):
+    """Start to replace a member that still runs. Return the run, and the new member's index."""
+    urls = (f"--{kind}-url=http://127.0.0.1:{free_port()}" for kind in ("peer", "client"))
+    run = begin("member", "replace", cluster.members[index].name, "--name=m4", *urls, at(cluster))
+    return run, start_with_printed_flags(cluster, "kvorum", run.command_of("m4"))
+
+
+@pytest.mark.parametrize("role", ["leader", extended("follower")])
+def test_damaged_member_is_replaced_under_load(tmp_path, role):
+    with (
+        start_cluster() as cluster,
+        Writer(cluster.endpoints, follow_members=True) as writer,
+        background_runs(tmp_path) as begin,
+    ):
+        fill(cluster.members)
+        index = (cluster.wait_leader() + (role == "follower")) % 3
+        member = cluster.members[index]
+        damage(member, 20)
+        assert "`kvorum member replace`" in member.wait_log("the database is damaged")
+        assert member.request("/readyz").status == 503
+        assert cluster.wait_leader(other_than=index) != index
+        assert values_in([member.client_url, *cluster.endpoints]) == VALUES
+        doctor = kvorum("doctor", at(cluster))
+        assert doctor.returncode == FAILED, doctor.stdout + doctor.stderr
+        assert f"kvorum member replace {member.name}" in doctor.stdout
+
+        run, new = replace(cluster, begin, index)
+        run.wait_done()
+        writer.wait_written(10)
+        writer.close()
+        others = [one for one in range(4) if one != index]
+        cluster.wait_equal_hashes(others)
+        assert not writer.missing(cluster.targets[new])
+        assert values_in([cluster.members[new].client_url]) == VALUES
+
+
+@pytest.mark.extended
+def test_member_is_replaced_while_another_is_damaged_too(tmp_path):
+    with start_cluster() as cluster, background_runs(tmp_path) as begin:
+        fill(cluster.members)
+        damage(cluster.members[0], 20)
+        damage(cluster.members[1], 30)
+        run, new = replace(cluster, begin, 0)
+        run.wait_for_output("problems remain")
+        assert values_in([cluster.members[new].client_url]) == VALUES
+        listed = answer_of("member", "list", f"--endpoints={cluster.endpoints[2]}", code=FAILED)
+        assert listed["problems"] == ["m2 has a damaged database"]
+
+
+def test_only_voter_gives_no_damaged_backup_and_recovers_by_a_compaction(tmp_path):
+    with start_server() as member, Etcd([member.client_url]) as etcd:
+        fill([member])
+        damage(member, 20)
+        endpoints, snapshot = f"--endpoints={member.client_url}", tmp_path / "snapshot.db"
+        assert etcdctl(endpoints, "snapshot", "save", str(snapshot)).returncode
+        assert not snapshot.exists()
+        backup = kvorum("backup", "--once", endpoints, f"--store={tmp_path}")
+        assert (backup.returncode, "damaged" in backup.stderr) == (FAILED, True), backup.stderr
+        assert member.request("/readyz").status == 200
+
+        etcd.put("/app/20", "new")
+        assert etcdctl(endpoints, "compaction", str(2 + len(VALUES))).returncode == 0
+        member.wait_log("the database is no longer damaged")
+        assert kvorum("doctor", endpoints).returncode == 0
+
+
+@pytest.mark.extended
+def test_truncated_database_leaves_a_line_in_the_log():
+    with start_server() as member:
+        fill([member])
+        os.truncate(database_of(member), 8192)
+        etcdctl(f"--endpoints={member.client_url}", "--command-timeout=1s", "get", "/app/20")
+        assert member.wait_exit() == -signal.SIGBUS
+        assert "Fatal Python error: Bus error" in member.log_text()
+
+
+def test_rescue_keeps_the_sound_keys_and_the_writes_in_the_wal(tmp_path):
+    with start_server(extra_flags=["--backend-batch-interval=1h"]) as member:
+        with Etcd([member.client_url]) as etcd:
+            etcd.put("/app/20", "older")
+            fill([member])
+            etcd.put("/late", "only in the WAL")
+        member.kill9()
+        flip_after(database_of(member), b"balance of 20")
+        words = ["restore", f"--from-data-dir={member.data_dir}", f"--data-dir={tmp_path / 'new'}"]
+        refused = kvorum(*words)
+        assert (refused.returncode, "--skip-check=damage" in refused.stderr) == (REFUSED, True)
+        assert not (tmp_path / "new").exists()
+        done = kvorum(*words, "--skip-check=damage")
+        assert done.returncode == FAILED, done.stderr
+        assert "lost: the key '/app/20', whose newest revision 13 is damaged" in done.stderr
+        member.data_dir = tmp_path / "new"
+        member.start()
+        member.wait_ready()
+        assert values_in([member.client_url]) == VALUES | {"/app/20": None}
+        with Etcd([member.client_url]) as etcd:
+            assert etcd.get("/late") == "only in the WAL"
