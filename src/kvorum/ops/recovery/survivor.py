@@ -56,8 +56,12 @@ class Survivor:
     members: tuple[Member, ...]
 
     @classmethod
-    def read(cls, data_dir: Path, wal_dir: Path | None, checks: Checks) -> Survivor:
+    def read(
+        cls, data_dir: Path, wal_dir: Path | None, checks: Checks, rescued: Path | None = None
+    ) -> Survivor:
         """Read a data directory; `wal_dir` is the member's --wal-dir, if it has one.
+
+        `rescued` is a database to use in place of its own.
 
         Raises:
             ConfigError: it is not a data directory, is in use, or has no WAL.
@@ -65,7 +69,7 @@ class Survivor:
             OperationError: its WAL is corrupt.
         """
         with StoppedMember(data_dir, read_only=True) as stopped:
-            path = stopped.database
+            path = rescued or stopped.database
         wal_dir, applied = wal_dir or data_dir / "member" / "wal", applied_index(path)
         log, ids = None, {}
         try:
@@ -232,18 +236,21 @@ def applied_index(path: Path) -> int:
 
 
 def read_survivors(
-    data_dirs: Sequence[Path], wal_dirs: Sequence[Path], checks: Checks
+    data_dirs: Sequence[Path], wal_dirs: Sequence[Path], checks: Checks, rescued: Path | None = None
 ) -> list[Survivor]:
     """Read data directories of one cluster, and return the one that an election would choose first.
 
-    `wal_dirs` is empty, or has one for each data directory.
+    `wal_dirs` is empty, or has one for each data directory. `rescued` is for a single one; see
+    `Survivor.read`.
 
     Raises:
         ConfigError: they belong to different clusters. Also the errors of `Survivor.read`.
     """
     if len(wal_dirs) not in {0, len(data_dirs)}:
         raise ConfigError("name one WAL directory for each data directory, in the same order")
-    survivors = [Survivor.read(data, wal, checks) for data, wal in zip_longest(data_dirs, wal_dirs)]
+    survivors = [
+        Survivor.read(data, wal, checks, rescued) for data, wal in zip_longest(data_dirs, wal_dirs)
+    ]
     clusters = {one.cluster_id: str(one.data_dir) for one in survivors if one.cluster_id}
     if len(clusters) > 1:
         names = " and ".join(clusters.values())

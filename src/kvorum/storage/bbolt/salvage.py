@@ -1,0 +1,162 @@
+"""Reads the sound rows of a damaged bbolt file, and says where others are missing."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from contextlib import suppress
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Final
+
+from kvorum.errors import CorruptionError
+from kvorum.storage.bbolt.file import newest_meta, read_metas
+from kvorum.storage.bbolt.format import (
+    BRANCH,
+    BRANCH_BYTES,
+    BUCKET_FLAG,
+    ELEMENT_BYTES,
+    HEADER_BYTES,
+    LEAF_BYTES,
+    OVERFLOW_BYTES,
+    ROW_BYTES,
+    Meta,
+    read_element,
+    read_header,
+    read_leaf_start,
+)
+from kvorum.storage.bbolt.nodes import checked_row, row_at
+from kvorum.storage.bbolt.pages import (
+    BadPage,
+    Page,
+    Pages,
+    Row,
+    branch_children,
+    bucket_of,
+    damaged_places,
+    has_checksums,
+    leaf_rows,
+    parse_leaf,
+    row_checksum,
+    stored_checksums,
+)
+from kvorum.storage.bbolt.tree import DEPTH_MAX
+
+NAME_BYTES_MAX: Final = 1024
+"""How far into a damaged row a flipped bit is looked for. Its names are at its start."""
+
+
+@dataclass(frozen=True, slots=True)
+class Loss:
+    """One damaged row, or a page with any number of them."""
+
+    row: Row | None = None
+    """The row as it was read. It serves only to name what is lost."""
+    is_exact: bool = False
+    """One flipped bit was found and undone, so `row` matches its checksum."""
+
+
+class Salvage:
+    """The newest commit of the file at `fd` whose list of buckets can be read.
+
+    Raises:
+        CorruptionError: there is none.
+    """
+
+    def __init__(self, path: Path, fd: int) -> None:
+        metas = read_metas(path, fd)
+        self.meta = newest_meta(path, metas)
+        try:
+            self._open(path, fd)
+        except BadPage as bad:
+            older = [meta for meta in metas if isinstance(meta, Meta) and meta is not self.meta]
+            try:
+                self.meta = older[0]
+                self._open(path, fd)
+            except IndexError, BadPage:
+                raise self._pages.damaged(bad) from bad
+
+    def _open(self, path: Path, fd: int) -> None:
+        self._pages, root = Pages(path, fd, self.meta), self.meta.root
+        self._buckets = dict(leaf_rows(root, self._pages.read(root)[1], BUCKET_FLAG))
+
+    def rows(self, bucket: bytes, *, names_losses: bool = True) -> Iterator[Row | Loss]:
+        """Yield a bucket's sound rows in key order, with each loss at its place."""
+        if bucket not in self._buckets:
+            return
+        try:
+            root, inline = bucket_of(self.meta.root, bucket, self._buckets[bucket])
+        except BadPage:
+            yield Loss()
+            return
+        yield from inline
+        stack: list[tuple[int, bytes, bytes | None, int]] = [(root, b"", None, 0)] if root else []
+        while stack:
+            page_id, low, high, depth = stack.pop()
+            try:
+                kind, page = self._pages.read(page_id)
+                if kind != BRANCH:
+                    found = _leaf_items(page_id, page, bucket, names_losses=names_losses)
+                    keys = [one[0] for one in found if not isinstance(one, Loss)]
+                    _check_bounds(page_id, keys, low, high)
+                    yield from found
+                    continue
+                keys, children = _mended_branch(page_id, page)
+                _check_bounds(page_id, keys, low, high)
+                if depth >= DEPTH_MAX:
+                    raise BadPage(page_id, "a cycle")
+                ends, depths = [*keys[1:], high], [depth + 1] * len(keys)
+                stack += reversed([*zip(children, keys, ends, depths, strict=True)])
+            except BadPage, CorruptionError:
+                yield Loss()
+
+
+def _check_bounds(page_id: int, keys: list[bytes], low: bytes, high: bytes | None) -> None:
+    if keys and (keys[0] < low or (high is not None and keys[-1] >= high)):
+        raise BadPage(page_id, "it belongs elsewhere")
+
+
+def _leaf_items(page_id: int, page: Page, bucket: bytes, *, names_losses: bool) -> list[Row | Loss]:
+    with suppress(BadPage):
+        return [*leaf_rows(page_id, page, 0, bucket)]
+    if not has_checksums(page):
+        rows = parse_leaf(page_id, page, 0)
+        damaged = damaged_places(page, rows, bucket)
+        return [Loss(row) if place in damaged else row for place, row in enumerate(rows)]
+    if not page[3] or LEAF_BYTES + ROW_BYTES * page[3] > page[2] - page[1]:
+        return [Loss()]
+    items = [
+        checked_row(page, place) or _loss_of(row_at(page, place) if names_losses else None, stored)
+        for place, stored in enumerate(stored_checksums(page))
+    ]
+    is_count_right = read_leaf_start(page[0], page[1])[4] == ROW_BYTES * page[3] + OVERFLOW_BYTES
+    return items if is_count_right else [*items, Loss()]
+
+
+def _loss_of(row: Row | None, checksum: int) -> Loss:
+    if row is not None:
+        size = len(row[0])
+        for data in _with_one_bit_flipped(b"".join(row), NAME_BYTES_MAX):
+            if row_checksum(data[:size], data[size:]) == checksum:
+                return Loss((data[:size], data[size:]), is_exact=True)
+    return Loss(row)
+
+
+def _mended_branch(page_id: int, page: Page) -> tuple[list[bytes], list[int]]:
+    """Undo one flipped bit, if the checksum confirms that. All rows below a branch depend on it."""
+    try:
+        return branch_children(page_id, page)
+    except BadPage:
+        data, base, end, _, run = page
+        for mended in _with_one_bit_flipped(data[base:end], end - base):
+            count = read_header(mended, 0)[2]
+            is_checked = read_element(mended, HEADER_BYTES)[0] != ELEMENT_BYTES * count
+            if is_checked and BRANCH_BYTES + ELEMENT_BYTES * count <= len(mended):
+                with suppress(BadPage):
+                    return branch_children(page_id, (mended, 0, len(mended), count, run))
+        raise
+
+
+def _with_one_bit_flipped(data: bytes, size_max: int) -> Iterator[bytes]:
+    for at, byte in enumerate(data[:size_max]):
+        for bit in range(8):
+            yield b"%b%c%b" % (data[:at], byte ^ 1 << bit, data[at + 1 :])
