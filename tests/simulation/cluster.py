@@ -85,7 +85,7 @@ class Simulation:
         self._root = root
         self.settings = settings = settings or Settings()
         self.options = {"bcrypt_cost": 4, "max_learners": LEARNERS_MAX} | settings.options
-        self.newest_version = self.options.get("emulated_version", Config().emulated_version)
+        self.newest_version = self.options.get("emulated_version", Config().version.short)
         self.kernel = Kernel(seed)
         self.network = Network(self.kernel, settings, self._note_event)
         self.peers = Peers(self)
