@@ -280,10 +280,12 @@ def test_restore_skips_incomplete_and_rejects_damaged_backup(tmp_path: Path) -> 
     assert answer_of(*words)["from"] == first.directory
     snapshot.unlink()
     file = store / first.directory / first.file
-    file.write_bytes(file.read_bytes()[:-1])
-    done = kvorum(*words)
-    assert (done.returncode, snapshot.exists()) == (1, False)
-    assert "SHA-256 mismatch" in done.stderr
+    content = file.read_bytes()
+    for damaged, told in (content[:-1], "bytes instead of"), (content[::-1], "SHA-256 mismatch"):
+        file.write_bytes(damaged)
+        done = kvorum(*words)
+        assert (done.returncode, snapshot.exists()) == (1, False)
+        assert told in done.stderr
 
 
 @pytest.mark.parametrize(
