@@ -1,4 +1,4 @@
-"""File operations: directory fsync, atomic replace, and the deletion of obsolete files."""
+"""File operations: directory fsync and lock, atomic replace, and the deletion of obsolete files."""
 
 from __future__ import annotations
 
@@ -6,7 +6,8 @@ import errno
 import os
 import sys
 import tempfile
-from contextlib import suppress
+from collections.abc import Iterator
+from contextlib import contextmanager, suppress
 from pathlib import Path
 
 _SYNC_FILE_RANGE_WRITE = 2
@@ -23,6 +24,26 @@ def fsync_directory(path: Path) -> None:
     fd = os.open(path, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
     try:
         os.fsync(fd)
+    finally:
+        os.close(fd)
+
+
+@contextmanager
+def lock_directory(path: Path) -> Iterator[None]:
+    """Wait for a directory's exclusive flock, and hold it.
+
+    Raises:
+        OSError
+    """
+    if sys.platform == "win32":  # it has no flock
+        yield
+        return
+    import fcntl  # noqa: PLC0415 - Windows lacks it
+
+    fd = os.open(path, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
+    try:
+        fcntl.flock(fd, fcntl.LOCK_EX)
+        yield
     finally:
         os.close(fd)
 

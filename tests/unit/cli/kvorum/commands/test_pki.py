@@ -10,6 +10,7 @@ import ssl
 import stat
 import threading
 from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
 from pathlib import Path
 from typing import Any
@@ -19,7 +20,7 @@ from cryptography import x509
 from cryptography.hazmat.primitives.serialization import Encoding
 
 from kvorum.cli.kvorum.program import run
-from kvorum.tls.pem import read_crl
+from kvorum.tls.pem import read_certs, read_crl
 from tests.support.certificates import Certificates, Pair
 from tests.support.servers import free_port
 from tests.unit.tls.handshakes import handshake
@@ -190,6 +191,19 @@ def test_revoke_lists_every_certificate_of_the_name(pki: Commands, directory: Pa
     assert listed(directory) == serials
     text = pki("revoke", "pki/laptop.crt")
     assert all(f"  {serial}  CN=laptop, valid until " in text for serial in serials)
+
+
+def test_concurrent_commands_lose_no_revocation(pki: Commands, directory: Path) -> None:
+    names = [f"user{number}" for number in range(8)]
+    pki("init")
+    pki("issue", "client", *names)
+    commands = [["pki", "revoke", f"pki/{name}.crt"] for name in names]
+    commands.insert(len(names) // 2, ["pki", "renew"])
+    with ThreadPoolExecutor(len(commands)) as pool:
+        assert set(pool.map(run, commands)) == {0}
+    issued = {read_certs(path)[0].serial_number for path in (directory / "issued").iterdir()}
+    assert len(issued) >= len(names)
+    assert read_crl(directory / "ca.crl").keys() == issued
 
 
 def test_revoke_takes_an_old_or_renamed_copy(pki: Commands, directory: Path) -> None:

@@ -63,8 +63,7 @@ class _Pair:
 def issue(call: Context) -> None:
     kind, *names = call.args or [""]
     pairs = list(_pairs(kind, names, Path(call.get_str("dir"))))
-    with translate_errors(call):
-        authority = open_authority(call)
+    with translate_errors(call), open_authority(call) as authority:
         for path in (path for pair in pairs for path in (pair.cert, pair.key)):
             if path.exists() and not call.get_bool("overwrite"):
                 raise CommandError(
