@@ -2,6 +2,7 @@
 
 import json
 import os
+import re
 import shutil
 import subprocess
 import threading
@@ -134,6 +135,21 @@ def test_snapshot_file_is_used_across_the_gap_after_it(site):
     assert site.restored("/a/", "--prefix", store=site.snapshot) == [*range(2, 12)]
     timed = kvorum("keys", "diff", "/a/", "--from-time=2026-01-01", *site.flags(site.snapshot))
     assert (timed.returncode, "has no times" in timed.stderr) == (WRONG_USE, True)
+
+
+def test_backup_from_after_the_deletion_is_not_taken_for_a_wrong_name(site, tmp_path):
+    late = save_snapshot(site.server, tmp_path / "late.db")
+    assert "or pass an older backup" in site.refusal("undelete", "/a/0", store=late)
+
+
+def test_prefix_search_across_a_gap_names_a_revision_that_has_the_keys(site, tmp_path):
+    store = shutil.copytree(site.store, tmp_path / "store")
+    for segment in sorted(store.glob("*/*.changes.*"))[-3:]:
+        segment.unlink()
+    refusal = site.refusal("undelete", "/a/", "--prefix", "--since=1h", store=store)
+    start, before_gap = re.findall(r"--to-revision=\d+", refusal)
+    assert before_gap == f"--to-revision={newest_of(str(store))}"
+    assert site.restored("/a/", "--prefix", start, store=store) == [*range(2, 12)]
 
 
 @pytest.mark.parametrize("is_twin", [False, True])
@@ -274,9 +290,9 @@ def test_manual_and_readme_restore_from_backups(operator):
         stored_now()
         calls.put(b"/config/app", b"first")
         calls.put(b"/config/other", b"first")
-        operator.places["2027-01-05T09:00:00Z"] = stored_now()
+        operator.places["2027-01-08T15:32:18.260Z"] = stored_now()
         calls.put(b"/config/other", b"mistake")
-        operator.places["2027-01-05T09:10:00Z"] = stored_now()
+        operator.places["2027-01-08T15:32:18.455Z"] = stored_now()
         calls.put(b"/config/app", b"second")
         calls.delete_call(DeleteRangeRequest(key=b"/config/app"))
         calls.compact(calls.put(b"/config/new", b"kept").header.revision)

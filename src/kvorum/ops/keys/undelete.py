@@ -110,7 +110,10 @@ async def find_last_value(
         raise await compacted_error(history.client, (key, b""), "this key")
     span = f"after revision {end}" if not point and end else "in the history"
     gaps = f", which lacks {gap}" if gap and gap.low else ""
-    advice = "pass an earlier --since" if end and end <= since else "check the name"
+    if end and end <= since:
+        advice = "pass an earlier --since"
+    else:
+        advice = "check the name" + (", or pass an older backup" if end and not point else "")
     reason = f"no deletion of {quote(key)} was found {span}{gaps}"
     raise RefusedError(reason, advice + history.archive.other_lineages)
 
@@ -162,9 +165,12 @@ def _add_deletions(
         elif change.is_one_step:
             _add_state(archive, keys, change.low, last)
         else:
+            # The state before the gap lacks what was deleted earlier in the search.
+            advice = "pass a later --since, or restore all missing keys as they were "
+            if 0 < since < change.low:
+                advice += f"at that time with --to-revision={since}, or "
             raise RefusedError(
                 f"keys may have been deleted in {change}, which no backup has",
-                f"pass a later --since, or --to-revision={change.low} to restore all missing keys"
-                " as they were then",
+                f"{advice}before the gap with --to-revision={change.low}",
             )
     return since
