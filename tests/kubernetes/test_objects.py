@@ -261,3 +261,30 @@ def test_rollback_into_a_compacted_deletion_removes_the_mark(kube: Kubernetes) -
     )
     kube.assert_alive(config, f"{path}/kept")
     assert kube.assert_alive(namespace, held)["spec"] == {"finalizers": ["kubernetes"]}
+
+
+def test_namespace_returns_from_a_backup_after_a_compaction(
+    kube: Kubernetes, tmp_path: Path
+) -> None:
+    """The common case. test_namespace.py, which takes minutes, has each rule."""
+    shop, apps = f"{NAMESPACES}/boutique", "/apis/apps/v1/namespaces/boutique"
+    kube.api.create_namespace("boutique")
+    kube.create(f"{shop}/secrets", "login")
+    pod = {"metadata": {"labels": {"app": "web"}}}
+    pod["spec"] = {"containers": [{"name": "c", "image": "x"}]}
+    spec = {"selector": {"matchLabels": {"app": "web"}}, "template": pod}
+    kube.api.request("POST", f"{apps}/deployments", {"metadata": {"name": "web"}, "spec": spec})
+    wait_for_kubernetes(lambda: kube.api.get(f"{apps}/replicasets")["items"], "no ReplicaSet")
+    name = kube.api.get(f"{apps}/replicasets")["items"][0]["metadata"]["name"]
+    paths = shop, f"{shop}/secrets/login", f"{apps}/deployments/web", f"{apps}/replicasets/{name}"
+    originals = {path: kube.api.get(path) for path in paths}
+    kube.api.delete(shop)
+    revision, store = kube.revision(), f"--store={tmp_path}"
+    backup = kvorum("backup", "--once", store, f"--endpoints={kube.endpoint}")
+    assert backup.returncode == DONE, backup.stderr
+    kube.etcd.compact_call(CompactionRequest(revision=revision))
+    kube.keys("undelete", "--namespace=boutique", code=REFUSED)
+    kube.keys("undelete", "--namespace=boutique", store)
+    kube.let_controllers_work()
+    for path, original in originals.items():
+        kube.assert_alive(original, path)
