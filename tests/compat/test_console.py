@@ -28,8 +28,6 @@ VARYING = {"committed", "applied", "size", "in_use", "time_s", "size_bytes", "ve
 """These fields of `status` and `doctor` depend on the time, so only their types are compared."""
 STREAMS = {"search", "usage", "space", "table", "counts", "whole"}
 """Progress comes before their result. The others answer with one JSON document."""
-REMOVED = {"weight", "cure", "pieces"}
-"""Fields of the last release that the changelog's upgrade steps name."""
 
 Request = tuple[str, dict[str, Any]]
 
@@ -74,6 +72,7 @@ def requests(revision: int) -> Iterator[Request]:
     yield "undo", {"prefix": "/a/", "revision": revision}
     yield "quorum", {}
     yield "identity", {}
+    yield "witness", {}
     yield "access", {"key": POD}
 
 
@@ -99,17 +98,10 @@ def differences(old: Any, new: Any, path: str) -> Iterator[str]:
             yield f"{path}: {old!r:.200} has become {new!r:.200}"
 
 
-def without_removed(document: dict[str, Any]) -> dict[str, Any]:
-    return {name: value for name, value in document.items() if name not in REMOVED}
-
-
 def answer(console: Console, name: str, arguments: dict[str, Any]) -> dict[str, Any]:
     reply = console.post(name, **arguments)
     assert name in STREAMS or len(reply.lines) == 1, name
-    result = reply.lines[-1]
-    if name in {"doctor", "backups"}:
-        result = json.loads(json.dumps(result), object_hook=without_removed)
-    return {"status": reply.status, **result}
+    return {"status": reply.status, **reply.lines[-1]}
 
 
 def write(console: Console) -> list[dict[str, Any]]:

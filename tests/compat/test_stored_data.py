@@ -32,6 +32,7 @@ from tests.support.releases import (
     BEFORE_LAYOUT_2,
     DEADLINE_S,
     LAST_RELEASE,
+    LAST_WITH_LMDB,
     RELEASES,
     TODAY,
     WITH_LOGOUTS,
@@ -219,7 +220,7 @@ def check_served(data_dir: Path, release: Release, expected: Contents) -> str:
 def test_data_directory_after_a_clean_stop_opens_whole(written: Written, tmp_path: Path) -> None:
     data_dir = shutil.copytree(written.folder / "stopped", tmp_path / "data")
     log = check_served(data_dir, written.release, written.at_stop)
-    assert "converted the database" in log
+    assert ("converted the database" in log) == written.release.has_lmdb
     assert "adopting" not in log
     if written.release.commit == LAST_RELEASE.commit:  # its `db.keys` has today's format
         assert "building the key index from all revisions" not in log
@@ -228,6 +229,10 @@ def test_data_directory_after_a_clean_stop_opens_whole(written: Written, tmp_pat
 def test_data_directory_after_kill_9_opens_whole_if_the_conversion_is_killed_too(
     written: Written, tmp_path: Path
 ) -> None:
+    if not written.release.has_lmdb:  # nothing is converted
+        data_dir = shutil.copytree(written.folder / "killed", tmp_path / "data")
+        check_served(data_dir, written.release, written.at_kill)
+        return
     copies = killed_copies("convert", written.folder / "killed", tmp_path / "killed")
     snap_dirs = [copy / "member/snap" for copy in copies]
     last_old = max(number for number, one in enumerate(snap_dirs) if is_lmdb(one / "db"))
@@ -245,8 +250,10 @@ def test_old_data_is_read_offline_and_restores_without_a_hash(
 ) -> None:
     database, data_dir = written.folder / "stopped/member/snap/db", tmp_path / "data"
     TODAY.run("etcdutl", "verify", f"--data-dir={written.folder / 'stopped'}")
-    TODAY.run("etcdutl", "snapshot", "restore", database, f"--data-dir={data_dir}")
-    assert is_lmdb(database)
+    # Like stock's, a bbolt database could be a truncated snapshot.
+    flags = [] if written.release.has_lmdb else ["--skip-hash-check"]
+    TODAY.run("etcdutl", "snapshot", "restore", database, f"--data-dir={data_dir}", *flags)
+    assert is_lmdb(database) == written.release.has_lmdb
     check_served(data_dir, written.release, written.at_stop)
 
 
@@ -263,10 +270,12 @@ def test_lmdb_data_format_3_opens_whole(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize(
-    "release", [extended(BEFORE_LAYOUT_2[-1]), LAST_RELEASE], ids=lambda release: release.commit[:7]
+    "release",
+    [extended(BEFORE_LAYOUT_2[-1]), extended(LAST_WITH_LMDB), LAST_RELEASE],
+    ids=lambda release: release.commit[:7],
 )
 def test_upgrade_can_be_rolled_back(release: Release, tmp_path: Path) -> None:
-    """An earlier release imports the directory as one of stock etcd."""
+    """A release with LMDB imports the directory as one of stock etcd."""
     release = replace(release.extract(), has_auth=False)
     with start_server(
         data_dir=tmp_path / "data", extra_flags=FLAGS, env=release.variables
@@ -279,7 +288,7 @@ def test_upgrade_can_be_rolled_back(release: Release, tmp_path: Path) -> None:
             server.env = following.variables
             server.restart()
             assert contents_at(server.target, release) == expected
-            assert is_lmdb(server.data_dir / "member/snap/db") == (following is release)
+            assert is_lmdb(server.data_dir / "member/snap/db") == following.has_lmdb
 
 
 @pytest.mark.parametrize("release", WITH_LOGOUTS, ids=lambda release: release.commit[:7])

@@ -27,6 +27,7 @@ class Release:
     has_backup_store: bool = True
     has_saved_index: bool = True
     has_journal: bool = True
+    has_lmdb: bool = True
     folder: Path = ROOT
 
     def extract(self) -> Release:
@@ -73,7 +74,7 @@ def _check_out(commit: str, folder: Path) -> None:
             Path(partial).rename(folder)
 
 
-TODAY = Release("HEAD")
+TODAY = Release("HEAD", has_lmdb=False)
 RELEASES = (
     Release(
         "db80e843db56714a53d421c5cb903d4a7c82f2fc",
@@ -90,7 +91,7 @@ RELEASES = (
     Release("c0ddd795e5080eb8c60a79ed6927683e4c48c88d"),
     Release("ba92fce72323e572d8d3f356145d5f0514d37125"),
     Release("30d9ed00b77e5700bfa02a29f49632038a7a3912"),
-    Release("44c3000072339c259f6d9a9baa3468a8a4ef00ee"),
+    Release("44c3000072339c259f6d9a9baa3468a8a4ef00ee", has_lmdb=False),
 )
 LAST_RELEASE = RELEASES[-1]
 LAST_WITH_LMDB = RELEASES[8]
