@@ -196,6 +196,33 @@ def test_only_the_resolver_and_the_dialer_resolve_and_dial() -> None:
     }
 
 
+def test_only_probes_take_an_unreachable_path_for_a_missing_one() -> None:
+    """These methods of `Path` return False for any error. Use `kvorum.presence`."""
+    methods = {"exists", "is_dir", "is_file"}
+
+    def probes(path: Path) -> set[str]:
+        text = path.read_text()
+        return {method for method in methods if f".{method}()" in text}
+
+    assert violations(probes).keys() == {
+        # other users' processes, and optional files
+        "cli/kvorum/commands/pki/flags.py",
+        "cli/kvorum/node.py",
+        "logs/rotation.py",
+        "ops/members/inherit.py",
+        "ops/static_pod.py",
+        "ops/upgrade/process_lookup.py",
+        "ops/upgrade/replace_binary.py",
+        "ops/upgrade/restart_safety.py",
+        "ops/upgrade/settings.py",
+        "tls/blocks.py",
+        # the error is reported when the file is opened
+        "cli/etcd/grpc_proxy.py",
+        "cli/etcdctl/commands/snapshot_file.py",
+        "embed/resources.py",
+    }
+
+
 def test_only_bootstrap_reads_the_names_of_a_members_directories() -> None:
     """Once a directory is replaced, its name leads to another's files. Use `MemberDirectories`."""
 

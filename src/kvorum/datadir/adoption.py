@@ -37,6 +37,7 @@ from kvorum.durable import fsync_directory, fsync_file
 from kvorum.errors import ConfigError, CorruptionError, DecodeError
 from kvorum.logs.logger import Logger
 from kvorum.pinned import replace_own
+from kvorum.presence import is_directory, path_exists
 from kvorum.proto.etcdserver_pb2 import Metadata
 from kvorum.proto.raftpb import Entry, Snapshot
 from kvorum.proto.versions import Version
@@ -107,7 +108,7 @@ def adopt(options: AdoptionOptions, log: Logger) -> None:
     database = options.database
     if not (is_bolt(database) or _has_only_received_snapshot(options)):
         return
-    lock = FileLock(database, wait_s=options.lock_wait_s) if database.exists() else None
+    lock = FileLock(database, wait_s=options.lock_wait_s) if path_exists(database) else None
     try:
         if lock is not None and not _is_foreign(database):
             return
@@ -148,17 +149,17 @@ def _is_foreign(database: Path) -> bool:
 
 def _has_only_received_snapshot(options: AdoptionOptions) -> bool:
     """Return whether the only database is a snapshot that a stock member had received."""
-    if options.database.exists():
+    if path_exists(options.database):
         return False
     return any(is_bolt(path) for path in options.snap_dir.glob("*.snap.db"))
 
 
 def _prepare(options: AdoptionOptions, log: Logger) -> tuple[Path, _Plan] | None:
     """Check the directory and save its v2 data. Return the database, if any, and its repairs."""
-    has_wal = options.wal_dir.is_dir() and bool(list_segments(options.wal_dir))
+    has_wal = is_directory(options.wal_dir) and bool(list_segments(options.wal_dir))
     files = SnapshotFiles(options.snap_dir)
     snapshot = newest_snapshot(options.wal_dir, files) if has_wal else None
-    if snapshot is None and not options.database.exists():
+    if snapshot is None and not path_exists(options.database):
         return None
     path = _database_of(options, snapshot)
     with BoltFile.open(path, lock=False) as source:
@@ -197,14 +198,14 @@ def _database_of(options: AdoptionOptions, snapshot: Snapshot | None) -> Path:
     if snapshot is None:
         return database
     wanted = snapshot.metadata.index
-    if database.exists():
+    if path_exists(database):
         with BoltFile.open(database, lock=False) as file:
             if index_of(file.get(META.name, CONSISTENT_INDEX), database) >= wanted:
                 return database
     received = options.snap_dir / f"{wanted:016x}.snap.db"
     if is_bolt(received):
         return received
-    if not database.exists():
+    if not path_exists(database):
         raise missing_database_error(database, wanted)
     return database  # `check_indexes` will reject it
 

@@ -18,6 +18,7 @@ from kvorum.datadir.dump_requests import decoded_entry, decoded_metadata
 from kvorum.datadir.dump_rows import decoded_row
 from kvorum.datadir.inputs import check_readable, open_input
 from kvorum.errors import ConfigError, CorruptionError, DecodeError
+from kvorum.presence import is_directory
 from kvorum.proto.raftpb import Entry, HardState
 from kvorum.wal import WalSnapshot
 from kvorum.wal.reader import ADVICE, mapped
@@ -110,7 +111,7 @@ def find_wal_directory(path: Path) -> Path:
         ConfigError: There is no WAL.
     """
     for candidate in (path, path / "wal", path / "member" / "wal"):
-        if candidate.is_dir() and list_segments(candidate):
+        if is_directory(candidate) and list_segments(candidate):
             return candidate
     raise ConfigError(
         f"{path} has no WAL: there are no *.wal files in it, in wal/ or in member/wal/"

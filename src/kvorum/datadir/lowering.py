@@ -39,6 +39,7 @@ from kvorum.datadir.stored_state import (
 from kvorum.datadir.wal_version import V3_5, V3_6, min_etcd_version
 from kvorum.errors import ConfigError
 from kvorum.logs.logger import Logger
+from kvorum.presence import is_directory
 from kvorum.proto.etcdserver_pb2 import Metadata
 from kvorum.proto.raftpb import HardState, Snapshot, SnapshotMetadata
 from kvorum.proto.versions import NEWEST_STOCK, OLDEST_STOCK, Version, parse_version
@@ -114,7 +115,7 @@ def lower_version(
 
 def open_parts(source: DatabaseFile, snap_dir: Path, wal_dir: Path) -> OpenedParts:
     """Open the WAL and read the membership. The caller closes the WAL."""
-    if not (wal_dir.is_dir() and list_segments(wal_dir)):
+    if not (is_directory(wal_dir) and list_segments(wal_dir)):
         raise missing_wal_error(wal_dir)
     files = SnapshotFiles(snap_dir)
     snapshot = newest_snapshot(wal_dir, files)

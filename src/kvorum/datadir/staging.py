@@ -25,6 +25,7 @@ from typing import Final, Self
 
 from kvorum.durable import fsync_directory
 from kvorum.errors import ConfigError
+from kvorum.presence import is_directory, is_regular_file, path_exists
 from kvorum.wal.segments import DIRECTORY_MODE, exists, list_segments
 
 MARK: Final = ".restoring-"
@@ -38,7 +39,7 @@ class Staging:
         self._data_dir = data_dir
         self.wal_dir = wal_dir or data_dir / "member" / "wal"
         suffix = f"{MARK}{os.getpid()}"
-        self._in_place = data_dir.is_dir()
+        self._in_place = is_directory(data_dir)
         if self._in_place:
             self.staged = data_dir / f"member{suffix}"
             """A complete data directory until `commit`, apart from a separate WAL."""
@@ -47,7 +48,7 @@ class Staging:
             self.staged = data_dir.with_name(data_dir.name + suffix)
             self._moves = [(self.staged, data_dir)]
         self._wal_is_separate = wal_dir is not None and not _is_below(wal_dir, self._moves[0][1])
-        self._wal_in_place = self._wal_is_separate and self.wal_dir.is_dir()
+        self._wal_in_place = self._wal_is_separate and is_directory(self.wal_dir)
         if self._wal_in_place:
             self._wal = self.wal_dir / f"wal{suffix}"
         elif self._wal_is_separate:
@@ -111,14 +112,14 @@ class Staging:
         snap = self.staged / "member" / "snap"
         # Path.mkdir(parents=True) would give parents the default mode.
         for path in (snap.parent, snap, *reversed(self._wal.parents)):
-            if not path.exists():
+            if not path_exists(path):
                 path.mkdir(mode=DIRECTORY_MODE)
         return snap, self._wal
 
     def _make_parents(self, path: Path) -> None:
         missing = []
         parent = path.parent
-        while not parent.exists():
+        while not path_exists(parent):
             missing.append(parent)
             parent = parent.parent
         for one in reversed(missing):
@@ -132,7 +133,7 @@ class Staging:
         segments = list_segments(self._wal) if self._wal_in_place else []
         moves = [(one.path, self.wal_dir / one.path.name) for one in segments]
         for built, final in (*moves, *self._moves):
-            if final.is_file():  # a rename would replace it
+            if is_regular_file(final):  # a rename would replace it
                 raise ConfigError(f"{final} was created by another process during the restore")
             os.rename(built, final)
             self._moved.append(final)
@@ -174,7 +175,7 @@ def _make_locked(path: Path) -> int:
             fd = _open_directory(path)
             with suppress(OSError):  # without flock support, stale directories are never deleted
                 fcntl.flock(fd, fcntl.LOCK_EX)
-            if path.exists():
+            if path_exists(path):
                 return fd
             os.close(fd)  # a concurrent restore deleted it as stale
 
@@ -231,7 +232,7 @@ def _advice(path: Path) -> str:
 def _nearest(path: Path) -> Path:
     """Return the nearest existing ancestor of `path`."""
     path = Path(os.path.abspath(path)).parent
-    while not path.is_dir():
+    while not is_directory(path):
         path = path.parent
     return path
 

@@ -21,6 +21,7 @@ from kvorum.cluster.ids import hex_id
 from kvorum.datadir.stopped import StoppedMember
 from kvorum.datadir.stored_state import recorded_snapshot
 from kvorum.errors import ConfigError, CorruptionError, DecodeError
+from kvorum.presence import path_exists
 from kvorum.proto.etcdserver_pb2 import Metadata
 from kvorum.proto.raftpb import ConfChange, Entry, EntryType, HardState, Snapshot
 from kvorum.storage.buckets import CONSISTENT_INDEX, MEMBERS, META, decode_u64
@@ -186,7 +187,7 @@ def _check_database(
         )
     index = 0 if snapshot is None else snapshot.metadata.index
     received = snap_dir / f"{index:016x}.snap.db"
-    if applied < index and not received.exists():
+    if applied < index and not path_exists(received):
         report(
             database.path,
             f"it has applied the WAL up to index {applied} only, but there is a snapshot at index "

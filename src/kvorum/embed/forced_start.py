@@ -26,6 +26,7 @@ from kvorum.embed.tls import Security
 from kvorum.errors import ConfigError
 from kvorum.logs.logger import Logger
 from kvorum.peer.api_client import HttpPeerApiClient
+from kvorum.presence import path_exists
 from kvorum.server.bootstrap import InitialState, open_member
 from kvorum.server.interfaces.peers import PeerError
 from kvorum.wal import exists
@@ -38,7 +39,7 @@ async def check_forced_start(
     config: Config, security: Security, initial_state: InitialState, log: Logger
 ) -> None:
     """Raise ConfigError if this start and the previous one are forced, and another member runs."""
-    is_repeated = config.force_new_cluster and (config.member_path / MARKER).exists()
+    is_repeated = config.force_new_cluster and path_exists(config.member_path / MARKER)
     if not (is_repeated and exists(config.wal_path)):
         return
     unforced = replace(config, force_new_cluster=False)
@@ -61,7 +62,7 @@ def record_start(config: Config) -> None:
     marker = config.member_path / MARKER
     if not config.force_new_cluster:
         marker.unlink(missing_ok=True)
-    elif not marker.exists():
+    elif not path_exists(marker):
         replace_file(marker, b"", mode=0o600)
 
 

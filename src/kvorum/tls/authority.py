@@ -16,6 +16,7 @@ from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 
 from kvorum.durable import replace_file
 from kvorum.errors import ConfigError
+from kvorum.presence import path_exists
 from kvorum.tls.history import History
 from kvorum.tls.issuer import CLOCK_SKEW, Signer, is_signed_by, key_usage, new_key, sign_ca
 from kvorum.tls.pem import SigningKey, read_certs, read_crl, read_key, write_certs, write_key
@@ -81,7 +82,7 @@ class Authority:
         """
         cert_path, key_path = directory / "ca.crt", directory / "ca.key"
         for path in (cert_path, key_path):
-            if path.exists():
+            if path_exists(path):
                 raise ConfigError(f"{path} already exists: choose another directory, or remove it")
         key = new_key()
         cert = sign_ca(_name(common_name), key, timedelta(days=days))
@@ -257,7 +258,7 @@ class Authority:
         """Return the certificate files that belong to the directory, without the CA's."""
         beside = [path for path in sorted(self.directory.glob("*.crt")) if path != self.cert_path]
         above = self.directory.parent / f"{APISERVER}.crt"
-        return [*beside, above] if above.exists() else beside
+        return [*beside, above] if path_exists(above) else beside
 
     def _has_signed(self, cert: x509.Certificate) -> bool:
         return any(is_signed_by(cert, one) for one in self.trusted)

@@ -22,6 +22,7 @@ from cryptography.hazmat.primitives.serialization import (
 
 from kvorum.durable import replace_file
 from kvorum.errors import ConfigError
+from kvorum.presence import path_exists
 from kvorum.tls.blocks import decode, read_certificates, read_file, read_private_key
 from kvorum.tls.der import Cert, Outline
 
@@ -95,7 +96,7 @@ def read_crl(path: Path) -> dict[int, datetime]:
     Raises:
         ConfigError, OSError
     """
-    if not path.exists():
+    if not path_exists(path):
         return {}
     content = read_file(path)
     lists = [block.content for block in decode(content) if block.label == "X509 CRL"]

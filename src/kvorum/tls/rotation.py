@@ -19,6 +19,7 @@ from pathlib import Path
 
 from kvorum.durable import fsync_directory, replace_file
 from kvorum.errors import ConfigError
+from kvorum.presence import path_exists
 from kvorum.tls.authority import Authority
 from kvorum.tls.issuer import is_signed_by, new_key, sign_ca
 from kvorum.tls.pem import KEY_MODE, read_certs, read_key, write_certs, write_key
@@ -37,10 +38,10 @@ class Rotation:
         Raises:
             ConfigError, OSError
         """
-        if self._old.exists() and not self._next.exists():
+        if path_exists(self._old) and not path_exists(self._next):
             raise ConfigError("the certificates are already renewed; the next step is `finish`")
         authority = Authority.open(self._directory)
-        if not self._next.exists():
+        if not path_exists(self._next):
             write_key(self._next, new_key())
         key = read_key(self._next)
         if all(cert.public_key() != key.public_key() for cert in authority.trusted):
@@ -56,8 +57,8 @@ class Rotation:
         Raises:
             ConfigError, OSError
         """
-        if not self._next.exists():
-            if self._old.exists():
+        if not path_exists(self._next):
+            if path_exists(self._old):
                 return []
             raise ConfigError("there is no new CA yet; first run the step `trust`")
         authority = Authority.open(self._directory, key_name=self._next.name)
@@ -81,9 +82,9 @@ class Rotation:
         Raises:
             ConfigError, OSError
         """
-        if self._next.exists():
+        if path_exists(self._next):
             raise ConfigError("the old CA is still in use; first run the step `renew`")
-        if not self._old.exists():
+        if not path_exists(self._old):
             raise ConfigError("no CA rotation is in progress; the first step is `trust`")
         authority = Authority.open(self._directory)
         for path in authority.issued():

@@ -16,6 +16,7 @@ from cryptography import x509
 from cryptography.x509.oid import NameOID
 
 from kvorum.errors import ConfigError
+from kvorum.presence import path_exists
 from kvorum.tls.authority import Usage, host_name
 from kvorum.tls.issuer import key_usage, new_key, sign_self
 from kvorum.tls.pem import read_certs, write_certs, write_key
@@ -36,13 +37,14 @@ def self_signed_pair(
         ConfigError: They cannot be generated.
     """
     cert_path, key_path = directory / "cert.pem", directory / "key.pem"
-    are_there = cert_path.exists() and key_path.exists()
+    are_there = path_exists(cert_path) and path_exists(key_path)
     if are_there and read_certs(cert_path)[0].not_valid_after_utc > datetime.now(UTC):
         return cert_path, key_path
     if years < 1:
         raise ConfigError("--self-signed-cert-validity must be at least 1")
-    for missing in reversed([one for one in (directory, *directory.parents) if not one.exists()]):
-        missing.mkdir(mode=DIRECTORY_MODE)
+    for folder in (*reversed(directory.parents), directory):
+        if not path_exists(folder):
+            folder.mkdir(mode=DIRECTORY_MODE)
     key = new_key()
     names = x509.SubjectAlternativeName([host_name(host) for host in sorted(set(hosts))])
     cert = sign_self(

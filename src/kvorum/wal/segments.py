@@ -15,6 +15,7 @@ from pathlib import Path
 from typing import Final
 
 from kvorum.errors import ConfigError, CorruptionError
+from kvorum.presence import is_directory
 
 # 64 * 1000 * 1000, as in etcd.
 SEGMENT_BYTES: Final = 64_000_000
@@ -52,7 +53,7 @@ def list_segments(directory: Path) -> list[Segment]:
 
 def exists(directory: Path) -> bool:
     """Return whether `directory` holds a WAL."""
-    return directory.is_dir() and bool(list_segments(directory))
+    return is_directory(directory) and bool(list_segments(directory))
 
 
 def all_segments(directory: Path, advice: str) -> list[Segment]:
@@ -61,7 +62,7 @@ def all_segments(directory: Path, advice: str) -> list[Segment]:
     Raises:
         CorruptionError: there is none, or the sequence has a gap.
     """
-    segments = list_segments(directory) if directory.is_dir() else []
+    segments = list_segments(directory) if is_directory(directory) else []
     if not segments:
         raise CorruptionError(directory, None, "wal: file not found", advice)
     _check_contiguous(directory, segments, advice)
@@ -74,7 +75,7 @@ def segments_from(directory: Path, index: int, advice: str) -> list[Segment]:
     Raises:
         CorruptionError: none covers it, or the sequence has a gap.
     """
-    segments = list_segments(directory) if directory.is_dir() else []
+    segments = list_segments(directory) if is_directory(directory) else []
     starts = [n for n, segment in enumerate(segments) if segment.first_index <= index]
     if not starts:
         reason = f"wal: file not found which matches the snapshot index '{index}'"
@@ -130,7 +131,7 @@ def lock_newest(directory: Path, *, wait_s: float = LOCK_WAIT_S) -> int | None:
         ConfigError: another process has the WAL open.
     """
     deadline_s = time.monotonic() + wait_s
-    while directory.is_dir() and (segments := list_segments(directory)):
+    while is_directory(directory) and (segments := list_segments(directory)):
         newest = segments[-1]
         try:
             fd = open_locked(newest.path)

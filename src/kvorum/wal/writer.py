@@ -24,6 +24,7 @@ from kvorum.durable import fsync_directory, suggest_remedy
 from kvorum.errors import ConfigError, CorruptionError, KvorumError, describe_error
 from kvorum.histogram import SECONDS, Histogram
 from kvorum.pinned import name_files, pin
+from kvorum.presence import is_directory
 from kvorum.proto.raftpb import Entry, HardState
 from kvorum.wal import segments as files
 from kvorum.wal.disposal import dispose
@@ -110,7 +111,7 @@ class Wal:
             ConfigError: `directory` already has a WAL, or is not a directory.
             OSError: it cannot be written.
         """
-        if os.path.lexists(directory) and not directory.is_dir():
+        if os.path.lexists(directory) and not is_directory(directory):
             raise ConfigError(f"{directory} is neither a directory nor a link to one")
         directory.mkdir(mode=files.DIRECTORY_MODE, parents=True, exist_ok=True)
         encoder = Encoder(0)

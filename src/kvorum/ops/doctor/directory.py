@@ -18,6 +18,7 @@ from kvorum.ops.doctor.health import alarm_findings
 from kvorum.ops.output import pluralize
 from kvorum.ops.recovery.survivor import WAL_CHECK, Survivor, rescue_command
 from kvorum.ops.upgrade.preflight import V2_DATA_REMEDIATION
+from kvorum.presence import path_exists
 from kvorum.proto.rpc_pb2 import AlarmMember
 from kvorum.storage.buckets import ALARM, CLUSTER, CLUSTER_VERSION
 from kvorum.storage.bulk import copy_size
@@ -32,7 +33,7 @@ def check_data_dir(data_dir: Path, wal_dir: Path | None) -> Findings:
         ConfigError: the path is not a data directory, or a member is running on it.
     """
     target = "data directory"
-    if not (wal_dir or data_dir / "member" / "wal").exists():  # raises, and names the rescue
+    if not path_exists(wal_dir or data_dir / "member" / "wal"):  # raises, and names the rescue
         Survivor.read(data_dir, wal_dir, Checks(lambda _: None))
     if problems := verify_data_dir(data_dir, wal_dir):
         fix = (

@@ -41,6 +41,7 @@ from kvorum.ops.local.pki import Certificates
 from kvorum.ops.members.execute import initial_cluster, remove_member, retry_member_change
 from kvorum.ops.members.plan import NewMember
 from kvorum.ops.output import pluralize
+from kvorum.presence import path_exists
 from kvorum.proto.rpc_pb2 import StatusResponse
 
 SIZES = (1, 3, 5, 7)
@@ -88,7 +89,7 @@ class LocalCluster:
         self._children: list[Starting] = []
         self.removed: list[LocalMember] = []
         """The members that were not started because they have been removed from the cluster."""
-        if (self.folder / _FILE).exists():
+        if path_exists(self.folder / _FILE):
             self.members = _read(self.folder)
             if len(self.members) != size:
                 raise LocalClusterError(
@@ -291,9 +292,9 @@ class LocalCluster:
         except WireError as error:
             raise LocalClusterError(f"the cluster rejected the change: {error.message}") from None
         aside = 1
-        while (kept := self.folder / f"{member.name}.replaced-{aside}").exists():
+        while path_exists(kept := self.folder / f"{member.name}.replaced-{aside}"):
             aside += 1
-        if member.data_dir.exists():
+        if path_exists(member.data_dir):
             shutil.move(member.data_dir, kept)
         member.initial_cluster_state = "existing"
         member.initial_cluster = initial

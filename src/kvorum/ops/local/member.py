@@ -14,6 +14,7 @@ from typing import Any
 from kvorum.children import module_command
 from kvorum.ops.local.child import start_bound_child
 from kvorum.ops.local.pki import Certificates
+from kvorum.presence import path_exists
 
 HOST = "127.0.0.1"
 KVORUM = module_command("kvorum.cli.etcd")
@@ -157,7 +158,7 @@ class LocalMember:
         """
         if self.pid() is not None:
             raise LocalClusterError(f"{self.name} is already running")
-        log_start = self.log_path.stat().st_size if self.log_path.exists() else 0
+        log_start = self.log_path.stat().st_size if path_exists(self.log_path) else 0
         # A new session: Ctrl-C reaches only the parent, which then stops the member gracefully.
         with self.log_path.open("ab") as log:
             if dies_with_parent:
@@ -193,7 +194,7 @@ class LocalMember:
             time.sleep(POLL_S)
 
     def log_tail(self, lines: int = LOG_TAIL_LINES) -> list[str]:
-        if not self.log_path.exists():
+        if not path_exists(self.log_path):
             return []
         return self.log_path.read_text(errors="replace").splitlines()[-lines:]
 

@@ -24,6 +24,7 @@ from kvorum.errors import ConfigError, CorruptionError, KvorumError
 from kvorum.ops.checks import Checks
 from kvorum.ops.errors import OperationError
 from kvorum.ops.recovery.alarms import corrupt_in
+from kvorum.presence import path_exists
 from kvorum.proto.raft_internal_pb2 import InternalRaftRequest
 from kvorum.proto.raftpb import ConfChange, ConfChangeType, ConfState, Entry, EntryType
 from kvorum.proto.rpc_pb2 import CORRUPT, AlarmRequest
@@ -190,7 +191,7 @@ def _read_log(
     log = collector.contents
     start = log.start.index
     received = database.with_name(f"{start:016x}.snap.db")
-    if applied < start and received.exists():
+    if applied < start and path_exists(received):
         database, applied = received, applied_index(received)
     check_indexes(
         database, wal_dir, applied=applied, snapshot_index=start, last_index=log.last_index

@@ -26,6 +26,7 @@ from kvorum.ops.upgrade.image import NewImage
 from kvorum.ops.upgrade.pod_watch import PodWatch
 from kvorum.ops.upgrade.process_lookup import find_process, identity_of, is_alive
 from kvorum.ops.upgrade.reexec import PIDFD_OPEN, system_call
+from kvorum.presence import path_exists
 
 COMMAND_S_MAX: Final = 60.0
 STDERR: Final = 2
@@ -101,8 +102,8 @@ def command_swap(command: str, name: str, variables: Mapping[str, str]) -> Binar
 
 def file_swap(path: Path, new: str, unit: str = "") -> BinarySwap:
     """Return a restart by a new manifest, or by a new drop-in of a systemd `unit`."""
-    old = os.fsdecode(path.read_bytes()) if path.exists() else None
-    mode = stat.S_IMODE(path.stat().st_mode) if path.exists() else 0o644
+    old = os.fsdecode(path.read_bytes()) if path_exists(path) else None
+    mode = stat.S_IMODE(path.stat().st_mode) if path_exists(path) else 0o644
     record = {"path": str(path.absolute()), "mode": mode, "unit": unit, "old": old, "new": new}
     return _file_swap({"kind": "file", **record})
 
@@ -165,7 +166,7 @@ def resume_swap(record: Record, ids: tuple[int, int], log: Path, *, local: bool)
 
 def _resume_file(record: Record) -> BinarySwap:
     path, swap = Path(record["path"]), _file_swap(record)
-    text = os.fsdecode(path.read_bytes()) if path.exists() else None
+    text = os.fsdecode(path.read_bytes()) if path_exists(path) else None
     if text == record["new"]:
         return swap
     if text != record["old"]:  # edited since

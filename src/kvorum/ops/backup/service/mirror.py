@@ -11,6 +11,7 @@ from kvorum.ops.backup.catalog.fetch import download
 from kvorum.ops.backup.catalog.layout import Backup
 from kvorum.ops.backup.stores.errors import PART, translate_store_errors
 from kvorum.ops.backup.stores.store import DirectoryStore, Store
+from kvorum.presence import path_exists
 
 REREAD_S: Final = 24 * 3600.0
 """How often a stored file is read again, to find corruption that came later."""
@@ -38,7 +39,7 @@ class ChainMirror:
         for name, sha256 in backup.checksums.items():
             path, version = self.store.directory / name, _version(store, name)
             checked_s, known = self._checked.get((store, name), (0.0, None))
-            if not path.exists():
+            if not path_exists(path):
                 part = path.with_name(path.name + PART)
                 with part.open("wb") as target:
                     download(store, name, sha256, target)

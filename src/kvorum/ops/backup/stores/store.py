@@ -30,6 +30,7 @@ from kvorum.ops.backup.stores.errors import (
 from kvorum.ops.backup.stores.remote import RemoteStore
 from kvorum.ops.backup.stores.sftp import SftpStore
 from kvorum.ops.backup.stores.url import StoreUrl
+from kvorum.presence import is_directory
 
 READ_BYTES: Final = 1 << 20
 
@@ -82,7 +83,7 @@ def open_store(url: str, *, may_be_down: bool = False) -> Store:
     protocol, parted, _ = url.partition("://")
     if not parted or protocol == "file":
         directory = Path(url.removeprefix("file://"))
-        if not (may_be_down or directory.is_dir()):
+        if not (may_be_down or is_directory(directory)):
             shown = StoreUrl(str(directory))
             raise ConfigError(f"no such directory: {shown}; create it, or mount its file system")
         return DirectoryStore(directory)
@@ -158,7 +159,7 @@ class DirectoryStore:
 
     def check_present(self) -> None:
         """Raise StoreError if the directory is missing."""
-        if not self.directory.is_dir():
+        if not is_directory(self.directory):
             raise StoreError(f"the store {self.url}: the directory is missing or not mounted")
 
     def names(self, directory: str = "") -> list[str]:
@@ -202,7 +203,7 @@ class DirectoryStore:
         part = final.with_name(temp_name(final.name))
         with translate_store_errors(self.url, f"write {name}"):
             self.check_present()
-            if not final.parent.is_dir():
+            if not is_directory(final.parent):
                 final.parent.mkdir(mode=0o700)
                 fsync_directory(self.directory)
             try:

@@ -22,6 +22,7 @@ from kvorum.ops.backup.stores.url import StoreUrl
 from kvorum.ops.deploy.image_names import release_image_name
 from kvorum.ops.deploy.paths import STORE_FLAGS, flag_paths
 from kvorum.ops.deploy.systemd import BIN, USER
+from kvorum.presence import is_directory, path_exists
 from kvorum.proto.versions import DEFAULT_SERVER_VERSION
 
 IMAGE = release_image_name(DEFAULT_SERVER_VERSION)
@@ -111,11 +112,11 @@ def emit_file(call: Context, name: str, text: str, *, following: str, example_of
             Outcome.WRONG_USE, f"specify {example_of}; without it this is an example"
         )
     path = Path(call.get_str("file"))
-    path = path / name if path.is_dir() else path
-    if not path.parent.is_dir():
-        raise CommandError(Outcome.WRONG_USE, f"no such directory: {path.parent}")
     with offline():
-        if path.exists() and path.read_text() != text and not call.get_bool("overwrite"):
+        path = path / name if is_directory(path) else path
+        if not is_directory(path.parent):
+            raise CommandError(Outcome.WRONG_USE, f"no such directory: {path.parent}")
+        if path_exists(path) and path.read_text() != text and not call.get_bool("overwrite"):
             raise CommandError(
                 Outcome.REFUSED,
                 f"refused: {path} already exists with different content\nInstead: compare them; "

@@ -16,6 +16,7 @@ from kvorum.cli.kvorum.commands.pki.flags import (
 from kvorum.cli.shared.cobra import Context, command, flag
 from kvorum.cli.shared.exits import CommandError, Exit, bad_args
 from kvorum.cli.shared.pflag import BOOL, INT64
+from kvorum.presence import path_exists
 from kvorum.tls.authority import APISERVER, Usage
 
 LOOPBACK_HOSTS = ("localhost", "127.0.0.1", "::1")
@@ -65,7 +66,7 @@ def issue(call: Context) -> None:
     pairs = list(_pairs(kind, names, Path(call.get_str("dir"))))
     with translate_errors(call), open_authority(call) as authority:
         for path in (path for pair in pairs for path in (pair.cert, pair.key)):
-            if path.exists() and not call.get_bool("overwrite"):
+            if path_exists(path) and not call.get_bool("overwrite"):
                 raise CommandError(
                     Exit.ERROR,
                     f"{path} already exists: `kvorum pki renew` renews a certificate, and "
