@@ -28,6 +28,7 @@ def module_text(name: str, file: FileDescriptorProto) -> str:
     lines += ["# ruff: noqa", "from kvorum.proto import pool"]
     modules = [path.removesuffix(".proto").replace("/", ".") for path in file.dependency]
     lines += [f"import {module}_pb2" for module in modules]
+    lines += [f"{module}_pb2.DESCRIPTOR  # loads a lazy import" for module in modules]
     lines += ["", "pool.build(", "    globals(),"]
     data = file.SerializeToString()
     chunk: list[str] = []

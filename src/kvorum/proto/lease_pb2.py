@@ -2,6 +2,7 @@
 # ruff: noqa
 from kvorum.proto import pool
 import kvorum.proto.rpc_pb2
+kvorum.proto.rpc_pb2.DESCRIPTOR  # loads a lazy import
 
 pool.build(
     globals(),

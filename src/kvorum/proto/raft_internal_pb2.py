@@ -5,6 +5,10 @@ import kvorum.proto.etcdserver_pb2
 import kvorum.proto.membership_pb2
 import kvorum.proto.raft_auth_pb2
 import kvorum.proto.rpc_pb2
+kvorum.proto.etcdserver_pb2.DESCRIPTOR  # loads a lazy import
+kvorum.proto.membership_pb2.DESCRIPTOR  # loads a lazy import
+kvorum.proto.raft_auth_pb2.DESCRIPTOR  # loads a lazy import
+kvorum.proto.rpc_pb2.DESCRIPTOR  # loads a lazy import
 
 pool.build(
     globals(),

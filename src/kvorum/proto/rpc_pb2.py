@@ -3,6 +3,8 @@
 from kvorum.proto import pool
 import kvorum.proto.kv_pb2
 import kvorum.proto.auth_pb2
+kvorum.proto.kv_pb2.DESCRIPTOR  # loads a lazy import
+kvorum.proto.auth_pb2.DESCRIPTOR  # loads a lazy import
 
 pool.build(
     globals(),
