@@ -39,8 +39,8 @@ MAX_TXN_OPS_DEFAULT = 128
 
 WRITES, READS_AT_REVISION, NESTS, UNCHECKED = 1, 2, 4, 8
 """Bit flags that classify a transaction."""
-Lookup = Compare | RangeRequest
-"""A read of a transaction: a compare or a range."""
+Lookup = Compare | RangeRequest | DeleteRangeRequest
+"""A read of a transaction: a compare, a range, or the deletion of a range with `prev_kv`."""
 NESTED_INLINE_BYTES_MAX = 4096
 """A larger transaction with nested ones is validated on a thread: see `check_txn`."""
 SINGLE_KEYS_MAX = 16
@@ -168,7 +168,10 @@ def _check_operations(
             if kind == "request_put":
                 check_put(operation.request_put)
             elif kind == "request_delete_range":
-                check_delete_range(operation.request_delete_range)
+                deletion = operation.request_delete_range
+                check_delete_range(deletion)
+                if deletion.prev_kv and deletion.range_end:
+                    lookups.append(deletion)
             elif kind == "request_txn":
                 if not nested:
                     return UNCHECKED

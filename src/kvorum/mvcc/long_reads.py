@@ -175,7 +175,7 @@ def _txn_steps(
     success: list[Steps] | type[WireError],
     failure: list[Steps] | type[WireError],
 ) -> Steps:
-    succeeded = yield from _all_hold(store, compares, revision)
+    succeeded = yield from all_hold_at(store, compares, revision)
     ranges = success if succeeded else failure
     if not isinstance(ranges, list):
         raise ranges
@@ -194,7 +194,7 @@ def _txn_steps(
     return Chunks(parts, keys, rows)
 
 
-def _all_hold(
+def all_hold_at(
     store: Store, compares: Iterable[Compare], revision: int
 ) -> Generator[int, None, bool]:
     """Evaluate compares at a revision, in steps."""

@@ -402,7 +402,7 @@ def apply_delete_range(store: Store, request: DeleteRangeRequest, *, awaited: bo
         AnswerTooLargeError: the response is too large. The keys were deleted.
         StatusError: a previous value is damaged. The keys were deleted.
     """
-    txn = store.begin()
+    revision, txn = store.revision, store.begin()
     try:
         body = delete_range_in(store, txn, request, WRITE_RESPONSE_BYTES_MAX if awaited else None)
     except CorruptionError:
@@ -411,7 +411,7 @@ def apply_delete_range(store: Store, request: DeleteRangeRequest, *, awaited: bo
         raise damage_status() from None
     txn.end()
     if body is None:
-        raise AnswerTooLargeError
+        raise AnswerTooLargeError.after(revision)
     return body
 
 

@@ -70,7 +70,7 @@ def apply_txn(
     plan = planned(store, request)
     plan.check(store)
     store.counters.txns += len(plan.steps) > 1
-    txn = store.begin()
+    revision, txn = store.revision, store.begin()
     body: bytes | None = b""
     if awaited:
         body = _run(store, txn, plan, max_response_bytes)
@@ -78,7 +78,7 @@ def apply_txn(
         _change(store, txn, plan.walk())
     txn.end()
     if body is None:
-        raise AnswerTooLargeError
+        raise AnswerTooLargeError.after(revision)
     return body
 
 

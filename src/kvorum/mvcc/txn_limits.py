@@ -3,24 +3,33 @@
 Apply cannot yield, and must not reject an entry by one member's limit. Yet a few bytes can name
 every key, or a large value, thousands of times. So the proposing member first runs every compare
 and range of both branches, in steps, and rejects the transaction if that takes too much work.
+
+If the response may be too large, it then measures that of the branch which would run now, and
+rejects the transaction instead of deleting what it could not return.
 """
 
 from __future__ import annotations
 
 from bisect import bisect_left
 from collections.abc import Generator, Sequence
-from itertools import accumulate
+from itertools import accumulate, chain
 from typing import Final
 
 from kvorum.clock import monotonic_s, read_deadline_s
-from kvorum.errors import TooManyKeysError
+from kvorum.errors import ReadTooLargeError, TooManyKeysError
 from kvorum.mvcc.checks import SINGLE_KEYS_MAX, Lookup
 from kvorum.mvcc.compares import BY_VALUE
-from kvorum.mvcc.long_reads import begin_range, scan_rows, scan_values
+from kvorum.mvcc.long_reads import all_hold_at, begin_range, scan_rows, scan_values
 from kvorum.mvcc.requests import WRITE_RESPONSE_BYTES_MAX, range_bound, selection, selects_by_index
 from kvorum.mvcc.store import Store
-from kvorum.mvcc.work import INLINE_STEPS_MAX, INLINE_WORK_MAX, OPERATION_WORK, value_work
-from kvorum.proto.rpc_pb2 import Compare, RangeRequest, TxnRequest
+from kvorum.mvcc.work import (
+    BYTES_PER_WORK,
+    INLINE_STEPS_MAX,
+    INLINE_WORK_MAX,
+    OPERATION_WORK,
+    value_work,
+)
+from kvorum.proto.rpc_pb2 import Compare, DeleteRangeRequest, RangeRequest, RequestOp, TxnRequest
 
 WRITE_KEYS_MAX: Final = 1_000_000
 """Work (see `mvcc.work`) that the reads of a writing transaction may take: 0.5 to 1 s."""
@@ -42,13 +51,14 @@ class DryRun:
         """Take one step. Return whether the transaction has passed.
 
         Raises:
-            TooManyKeysError: it has failed.
+            TooManyKeysError, ReadTooLargeError: it has failed.
         """
         store = self._store
         if self._reloads != store.reloads or self._pin.is_revoked:  # its rows may be gone
             self.close()
             self._restart()
         started, end_s = store.work, read_deadline_s(INLINE_STEPS_MAX)
+        self._step_began = started
         for predicted in self._steps:
             self.work += predicted
             if store.work - started >= INLINE_WORK_MAX or monotonic_s() >= end_s:
@@ -71,15 +81,29 @@ class DryRun:
     def _restart(self) -> None:
         store = self._store
         self._reloads = store.reloads
-        self._steps = _measure(store, self._request, self._lookups)
+        self._steps = self._run()
         self._pin = store.pins.add(store.compact_revision)
-        self.work = 0
+        self.work = self._step_began = 0
+
+    def _run(self) -> _Steps:
+        store = self._store
+        yield from _measure(store, self._request, self._lookups)
+        read_work, work = self.work + store.work - self._step_began, store.work
+        for size_bytes in _sizes_if_large(store, self._request, self._lookups, read_work):
+            if size_bytes > WRITE_RESPONSE_BYTES_MAX:
+                self._pin.release()
+                raise ReadTooLargeError
+            yield work - store.work  # these reads do not count towards `WRITE_KEYS_MAX`
+            work = store.work
+        yield work - store.work
 
 
 def _measure(store: Store, request: TxnRequest, lookups: Sequence[Lookup]) -> _Steps:
     seen = set()
     ranges = []
     for lookup in lookups:
+        if isinstance(lookup, DeleteRangeRequest):
+            continue  # only the size of its response is limited
         store.work += OPERATION_WORK
         if isinstance(lookup, RangeRequest):
             ranges.append(lookup)
@@ -92,6 +116,64 @@ def _measure(store: Store, request: TxnRequest, lookups: Sequence[Lookup]) -> _S
         yield 0
     if ranges:
         yield from _measure_own_puts(store, request, ranges)
+
+
+def _sizes_if_large(
+    store: Store, request: TxnRequest, lookups: Sequence[Lookup], read_work: int
+) -> Generator[int]:
+    """Yield `_response_sizes`, unless both branches together read far less than the limit."""
+    read_bytes, small_bytes = read_work * BYTES_PER_WORK, WRITE_RESPONSE_BYTES_MAX // 2
+    rows = chain.from_iterable(
+        scan_rows(store, lookup.key, range_bound(lookup.range_end), store.revision, 0)
+        for lookup in lookups
+        if isinstance(lookup, DeleteRangeRequest)
+    )
+    for _, values in scan_values(store, rows):
+        if (read_bytes := read_bytes + sum(map(len, values))) >= small_bytes:
+            break
+        yield 0
+    if read_bytes >= small_bytes:
+        yield from _response_sizes(store, request)
+
+
+def _response_sizes(store: Store, request: TxnRequest) -> Generator[int]:
+    """Read what the transaction would return now. Each step yields the bytes so far."""
+    revision, total_bytes = store.revision, 0
+    deleted: list[DeleteRangeRequest] = []
+    operations = yield from _branch(store, request, revision)
+    while operations:
+        operation = operations.pop()
+        kind, deletion = operation.WhichOneof("request"), operation.request_delete_range
+        read = operation.request_range if kind == "request_range" else None
+        if kind == "request_txn":
+            operations += yield from _branch(store, operation.request_txn, revision)
+        elif deletion.prev_kv:
+            read = RangeRequest(key=deletion.key, range_end=deletion.range_end)
+        store.work += 1 + len(deleted)
+        if read is not None and read.revision > 0:
+            is_known = store.compact_revision <= read.revision <= revision  # or apply rejects it
+        else:  # what the transaction has deleted by then is not returned
+            is_known = read is not None and not any(_overlap(read, one) for one in deleted)
+        if read is not None and is_known:
+            at = read.revision if read.revision > 0 else revision
+            for grown_bytes in begin_range(store, read, at):
+                total_bytes += grown_bytes
+                yield total_bytes
+        if kind == "request_delete_range":
+            deleted.append(deletion)
+        yield total_bytes
+
+
+def _branch(store: Store, txn: TxnRequest, revision: int) -> Generator[int, None, list[RequestOp]]:
+    """Return the operations that would run at `revision`, the last one first."""
+    succeeded = yield from all_hold_at(store, txn.compare, revision)
+    return (txn.success if succeeded else txn.failure)[::-1]
+
+
+def _overlap(read: RangeRequest, deletion: DeleteRangeRequest) -> bool:
+    start = max(read.key, deletion.key)
+    ends = (range_bound(one.range_end or one.key + b"\0") for one in (read, deletion))
+    return all(not end or start < end for end in ends)
 
 
 def _measure_compare(store: Store, compare: Compare) -> _Steps:

@@ -17,6 +17,8 @@ from kvorum.errors import (
     KeyNotFoundError,
     LeaseNotFoundError,
     RequestError,
+    TransientError,
+    from_wire,
 )
 from kvorum.mvcc import requests
 from kvorum.mvcc.checks import check_txn
@@ -334,8 +336,11 @@ def test_write_with_oversized_response_is_still_applied(client: Client, nested: 
         put_op(b"c"),
     ]
     request = TxnRequest(success=[txn_op(*operations), put_op(b"d")] if nested else operations)
-    with pytest.raises(AnswerTooLargeError):
+    with pytest.raises(AnswerTooLargeError) as raised:
         apply_txn(client.store, request, max_response_bytes=10_000)
+    received = from_wire(raised.value.code, raised.value.message)
+    assert (type(received), received.revision) == (AnswerTooLargeError, 2)
+    assert not isinstance(received, TransientError)
     keys = client.keys(b"\0", b"\0")
     assert keys == [b"a", b"b", b"c", *[b"d"] * nested, b"k0", b"k5", b"k6", b"k7", b"k8"]
     assert client.store.revision == 3

@@ -6,14 +6,22 @@ import random
 
 import pytest
 
-from kvorum.errors import TooManyKeysError
+from kvorum.errors import ReadTooLargeError, TooManyKeysError
 from kvorum.mvcc import txn_limits
 from kvorum.mvcc.checks import Lookup, check_txn
 from kvorum.mvcc.txn import apply_txn
 from kvorum.mvcc.txn_limits import DryRun
 from kvorum.mvcc.work import INLINE_WORK_MAX, OPERATION_WORK, VALUE_WORK
 from kvorum.proto.rpc_pb2 import Compare, RangeRequest, TxnRequest
-from tests.support.mvcc.stores import Client, finished, open_client, put_op, range_op, txn_op
+from tests.support.mvcc.stores import (
+    Client,
+    delete_op,
+    finished,
+    open_client,
+    put_op,
+    range_op,
+    txn_op,
+)
 from tests.support.seeds import seeds
 
 VERSIONS = Compare(key=b"k", range_end=b"l", target=Compare.VERSION)
@@ -65,6 +73,27 @@ def test_write_visiting_too_many_keys_is_rejected(
     client.put(b"k")
     with pytest.raises(TooManyKeysError):
         finished(measure(client, request))
+    assert not client.store.pins
+
+
+def test_write_is_rejected_only_if_the_branch_that_runs_returns_too_much(
+    client: Client, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    client.txn(*(put_op(b"k%d" % number, b"v" * 10_000) for number in range(10)))
+    monkeypatch.setattr(txn_limits, "WRITE_RESPONSE_BYTES_MAX", 70_000)
+    read, delete, half = range_op(b"k", b"l"), delete_op(b"k", b"l"), range_op(b"k", b"k5")
+    for success in (
+        [read, delete],
+        [txn_op(read), delete],
+        [delete_op(b"k", b"l", prev_kv=True)],
+        [half, delete_op(b"k", b"k5"), range_op(b"k5", b"l")],
+        [delete, range_op(b"k", b"l", revision=2)],
+    ):
+        with pytest.raises(ReadTooLargeError):
+            finished(measure(client, TxnRequest(success=success)))
+        finished(measure(client, TxnRequest(success=[half, delete], failure=success)))
+    for success in ([delete, read], [range_op(b"k", b"l", keys_only=True), delete]):
+        finished(measure(client, TxnRequest(success=success)))
     assert not client.store.pins
 
 

@@ -31,7 +31,7 @@ class TxnChecker:
         """Return whether `check_read_work` passes in one step. If not, that method has to decide.
 
         Raises:
-            TooManyKeysError
+            TooManyKeysError, ReadTooLargeError
             CorruptionError: it compares a damaged value. Applying it would stop this member.
         """
         if checks.is_small(lookups):
@@ -49,10 +49,10 @@ class TxnChecker:
             self._range_reader.charge(self._store.work - work)
 
     async def check_read_work(self, request: TxnRequest, lookups: Sequence[checks.Lookup]) -> None:
-        """Reject a transaction whose compares and ranges would block apply for too long.
+        """Reject a transaction that would block apply for too long, or return too much.
 
         Raises:
-            TooManyKeysError
+            TooManyKeysError, ReadTooLargeError
         """
         if not lookups:
             return

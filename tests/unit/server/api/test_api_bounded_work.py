@@ -10,11 +10,23 @@ from unittest.mock import Mock
 
 import pytest
 
-from kvorum.errors import DuplicateKeyError, RequestTooLargeError, TooManyKeysError
-from kvorum.mvcc import checks
+from kvorum.errors import (
+    DuplicateKeyError,
+    ReadTooLargeError,
+    RequestTooLargeError,
+    TooManyKeysError,
+)
+from kvorum.mvcc import checks, txn_limits
 from kvorum.mvcc.work import INLINE_WORK_MAX
 from kvorum.proto.fast_path import parse_fast_get
-from kvorum.proto.rpc_pb2 import Compare, RangeRequest, TxnRequest, TxnResponse
+from kvorum.proto.rpc_pb2 import (
+    Compare,
+    DeleteRangeRequest,
+    DeleteRangeResponse,
+    RangeRequest,
+    TxnRequest,
+    TxnResponse,
+)
 from kvorum.proto.txns import txn_parts
 from kvorum.server.api import rbac_policy
 from kvorum.server.metrics.request_text import request_text
@@ -44,6 +56,23 @@ async def test_burst_of_reads_is_answered_inline_up_to_a_bound(
     answers = await asyncio.gather(*(await_response(response) for response in responses))
     assert all(bytes(answer) == responses[0] for answer in answers)
     assert isinstance(read(), bytes), "the next iteration of the loop has a new budget"
+
+
+async def test_deletion_returns_its_previous_values_or_deletes_nothing(
+    server: EtcdServer, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    async def delete(end: bytes) -> DeleteRangeResponse:
+        request = DeleteRangeRequest(key=b"k", range_end=end, prev_kv=True)
+        response = await server.api.delete_range(request, request.SerializeToString())
+        return DeleteRangeResponse.FromString(response)
+
+    for number in range(9):
+        await put(server, b"k%d" % number, MEGABYTE)
+    monkeypatch.setattr(txn_limits, "WRITE_RESPONSE_BYTES_MAX", 8_500_000)
+    with pytest.raises(ReadTooLargeError):
+        await delete(b"l")
+    assert len((await delete(b"k8")).prev_kvs) == 8
+    assert not server.state.store.pins
 
 
 async def test_txn_of_huge_compares_is_rejected_in_bounded_steps(server: EtcdServer) -> None:
