@@ -101,6 +101,26 @@ def test_election_example_campaigns_again_after_a_loss(server: Server) -> None:
         etcd.delete_prefix("elections/")
 
 
+def test_service_example_starts_before_etcd_and_stops_on_sigterm(server: Server) -> None:
+    def read_until(program, text: str) -> None:
+        while program.line() != text:
+            pass
+
+    server.kill9()
+    with started("service.py", "one", server.target) as one:
+        assert one.line() == "one starts"
+        server.restart()
+        read_until(one, "one leads")
+        with (
+            Etcd(server.target, namespace="shop/", timeout_s=DEADLINE_S) as etcd,
+            etcd.watch("servers/one", initial=True) as states,
+        ):
+            one.process.terminate()
+            assert one.process.wait(DEADLINE_S) == 0
+            assert [next(states).value for _ in range(3)] == ["serving", "draining", ""]
+            assert etcd.get_prefix("") == {"last-run": "one has handed over"}
+
+
 def test_web_example_follows_flags_and_deregisters(server: Server) -> None:
     def flags() -> dict[str, str]:
         with contextlib.closing(HTTPConnection("127.0.0.1", port)) as connection:

@@ -1,6 +1,7 @@
 """A registration, a leader and a cache come back by themselves after each disturbance.
 
 Two rival services run, one on `Etcd` and one on `AsyncEtcd`. The cases share them and the cluster.
+With `-s`, the cases that leases survive print how long nobody has led.
 """
 
 from __future__ import annotations
@@ -9,8 +10,10 @@ import shutil
 import signal
 import subprocess
 import sys
+import time
 import uuid
 from collections.abc import Callable, Iterator
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, contextmanager, suppress
 from functools import partial
 from pathlib import Path
@@ -28,19 +31,52 @@ from tests.support.waiting import wait_until
 NAMES = ("blocking", "async")
 SERVICE = Path(__file__).with_name("client_service.py")
 FLAGS = ["--unsafe-no-fsync", "--heartbeat-interval=50", "--election-timeout=500"]
+SHORT_TTL_S, LONG_TTL_S = 2, 600
+LEADERLESS_S_MAX = 3.0
 
 
 class Scene:
-    def __init__(self, cluster: Cluster, etcd: Etcd) -> None:
-        self.cluster, self.etcd = cluster, etcd
+    def __init__(self, cluster: Cluster, etcd: Etcd, stack: ExitStack) -> None:
+        self.cluster, self.etcd, self._stack = cluster, etcd, stack
+        self.ttl_s = 0
+        self.leaderless_s: list[float] = []
         self.services: dict[str, subprocess.Popen[bytes]] = {}
         self.empty_backup = self.back_up()
 
-    def start(self, name: str, stack: ExitStack) -> None:
-        command = [sys.executable, SERVICE, name, ",".join(self.cluster.endpoints)]
+    def start(self, name: str) -> None:
+        stack = self._stack
+        command = [sys.executable, SERVICE, name, ",".join(self.cluster.endpoints), str(self.ttl_s)]
         with (self.cluster.folder / f"{name}.log").open("ab") as log:
             self.services[name] = stack.enter_context(subprocess.Popen(command, stderr=log))
         stack.callback(self.services[name].kill)
+
+    def stop(self, name: str) -> None:
+        self.send(signal.SIGTERM, name)
+        assert self.services.pop(name).wait(60) == 0, self.log(name)
+
+    def use_ttl(self, ttl_s: int) -> None:
+        if ttl_s != self.ttl_s:
+            self.ttl_s = ttl_s
+            for name in list(self.services):
+                self.stop(name)
+            for name in NAMES:
+                self.start(name)
+            self.wait_until_all_is_back()
+
+    @contextmanager
+    def measuring(self) -> Iterator[None]:
+        """Record the time from the next write that the cluster accepts to the next of a leader."""
+
+        def measure() -> float:
+            revision = self.wait(lambda: self.etcd.put("quorum", "", timeout_s=0.5))
+            began_s = time.monotonic()
+            self.wait(lambda: self.etcd.get_entry("leader").mod_revision > revision)
+            return time.monotonic() - began_s
+
+        with ThreadPoolExecutor() as threads:
+            measured = threads.submit(measure)
+            yield
+            self.leaderless_s.append(measured.result())
 
     def log(self, name: str) -> str:
         return (self.cluster.folder / f"{name}.log").read_text()
@@ -67,15 +103,15 @@ class Scene:
         yield
         self.wait(lambda: all(text in self.log(n)[starts[n] :] for n in NAMES for text in texts))
 
-    def wait(self, condition: Callable[[], object]) -> None:
+    def wait(self, condition: Callable[[], object]) -> object:
         def is_met() -> object:
-            for name, process in self.services.items():
+            for name, process in list(self.services.items()):
                 assert process.poll() is None, self.log(name)
             with suppress(TransientError):
                 return condition()
             return False
 
-        wait_until(is_met, lambda: "\n".join(map(self.log, NAMES)))
+        return wait_until(is_met, lambda: "\n".join(map(self.log, NAMES)))
 
     def wait_until_all_is_back(self) -> None:
         probe = str(uuid.uuid4())
@@ -134,7 +170,6 @@ def restore(scene: Scene, backup: Path, *flags: str) -> None:
             f"--initial-cluster={cluster.initial_cluster}",
             f"--initial-advertise-peer-urls={member.peer_url}",
         )
-    cluster.start()
 
 
 def restore_earlier_leases(scene: Scene) -> None:
@@ -142,6 +177,12 @@ def restore_earlier_leases(scene: Scene) -> None:
     revoke_leases(scene)
     scene.wait_until_all_is_back()
     restore(scene, backup, "--bump-revision=1000000", "--mark-compacted")
+    scene.cluster.start()
+
+
+def restore_empty_store(scene: Scene) -> None:
+    restore(scene, scene.empty_backup)
+    scene.cluster.start()
 
 
 def pause_each_leader(scene: Scene) -> None:
@@ -165,7 +206,57 @@ DISTURBANCES = {
     "restore of earlier leases": restore_earlier_leases,
     "paused process": pause_each_leader,
 }
-EXTENDED = {"restore to an empty store": lambda scene: restore(scene, scene.empty_backup)}
+EXTENDED = {"restore to an empty store": restore_empty_store}
+
+
+def kill_each_member(scene: Scene) -> None:
+    for index in range(3):
+        scene.cluster.kill(index)
+        with scene.measuring():
+            scene.cluster.wait_leader()
+        scene.cluster.start(index)
+        scene.cluster.wait_healthy()
+
+
+def start_in_an_outage(scene: Scene, name: str) -> None:
+    """Also makes the other service, which then leads, outlast a lost quorum."""
+    scene.stop(name)
+    scene.wait(lambda: scene.etcd.leader("election") not in {None, name})
+    token = scene.etcd.get_entries("election/")[0].create_revision
+    scene.cluster.kill(0)
+    scene.cluster.kill(1)
+    logged = len(scene.log(name))
+    scene.start(name)
+    scene.wait(lambda: "keeps failing" in scene.log(name)[logged:])
+    with scene.measuring():
+        scene.cluster.start(0, 1)
+    assert token in [entry.create_revision for entry in scene.etcd.get_entries("election/")]
+
+
+def restore_quickly(scene: Scene) -> None:
+    restore(scene, scene.back_up(), "--bump-revision=100000000", "--mark-compacted")
+    with scene.measuring():
+        scene.cluster.start()
+
+
+def stop_each_leader(scene: Scene) -> None:
+    for _ in NAMES:
+        scene.stop(name := scene.etcd.leader("election"))
+        with scene.measuring():
+            assert scene.etcd.get(f"services/{name}") is None
+        scene.start(name)
+        scene.wait_until_all_is_back()
+
+
+SURVIVED = {
+    "stop": stop_each_leader,
+    "start of Etcd in an outage": partial(start_in_an_outage, name="blocking"),
+    "start of AsyncEtcd in an outage": partial(start_in_an_outage, name="async"),
+    "kill of one member": kill_each_member,
+    "quick restore": restore_quickly,
+}
+"""The disturbances that all leases outlast."""
+KEEPS_LEADER = {"kill of one member", "quick restore"}
 
 
 @pytest.fixture(
@@ -174,17 +265,38 @@ EXTENDED = {"restore to an empty store": lambda scene: restore(scene, scene.empt
 def scene(request: pytest.FixtureRequest) -> Iterator[Scene]:
     with ExitStack() as stack:
         cluster = stack.enter_context(start_cluster([request.param] * 3, flags=FLAGS))
-        scene = Scene(cluster, stack.enter_context(Etcd(cluster.endpoints, timeout_s=10)))
-        for name in NAMES:
-            scene.start(name, stack)
-        scene.wait_until_all_is_back()
-        yield scene
+        yield Scene(cluster, stack.enter_context(Etcd(cluster.endpoints, timeout_s=10)), stack)
 
 
 @pytest.mark.parametrize(
     "name", [*DISTURBANCES, *(pytest.param(name, marks=pytest.mark.extended) for name in EXTENDED)]
 )
 def test_service_comes_back_by_itself(scene: Scene, name: str) -> None:
+    scene.use_ttl(SHORT_TTL_S)
     (DISTURBANCES | EXTENDED)[name](scene)
     scene.cluster.wait_healthy()
     scene.wait_until_all_is_back()
+
+
+@pytest.mark.parametrize("is_timed", [False, pytest.param(True, marks=pytest.mark.soak)])
+@pytest.mark.parametrize(
+    "name",
+    [
+        name if number < 2 else pytest.param(name, marks=pytest.mark.extended)
+        for number, name in enumerate(SURVIVED)
+    ],
+)
+def test_leader_is_back_long_before_a_lease_expires(
+    scene: Scene, name: str, is_timed: bool
+) -> None:
+    scene.use_ttl(LONG_TTL_S)
+    scene.leaderless_s.clear()
+    token = scene.etcd.get("token")
+    SURVIVED[name](scene)
+    scene.cluster.wait_healthy()
+    scene.wait_until_all_is_back()
+    print(f"{name}: no leader for {max(scene.leaderless_s):.2f} s")
+    if name in KEEPS_LEADER:
+        assert scene.etcd.get("token") == token
+    if is_timed:
+        assert max(scene.leaderless_s) <= LEADERLESS_S_MAX

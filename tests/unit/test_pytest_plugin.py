@@ -126,7 +126,7 @@ def test_tests_are_isolated(pytester: pytest.Pytester, monkeypatch: pytest.Monke
 
 def test_documented_examples_and_faults_pass_on_stock(pytester: pytest.Pytester) -> None:
     binary = f"--kvorum-etcd-binary={require_stock('3.6').etcd}"
-    run(pytester, PAGE + FAULTS, binary).assert_outcomes(passed=7)
+    run(pytester, PAGE + FAULTS, binary).assert_outcomes(passed=9)
     assert '"go-version":"go1' in (pytester.path / "runpytest-0/etcd0/m1.log").read_text()
 
 
@@ -156,7 +156,7 @@ def test_missing_binary_is_a_usage_error(pytester: pytest.Pytester) -> None:
 @pytest.mark.parametrize("version", ["kvorum", "3.4", "3.5", "3.6", "3.7"])
 def test_plugin_works_on_each_server(pytester: pytest.Pytester, version: str) -> None:
     options = [] if version == "kvorum" else [f"--kvorum-etcd-binary={require_stock(version).etcd}"]
-    run(pytester, PAGE + FAULTS + RESTARTS, *options).assert_outcomes(passed=8)
+    run(pytester, PAGE + FAULTS + RESTARTS, *options).assert_outcomes(passed=10)
 
 
 QUICK = ("-p", "kvorum.pytest_plugin", "--strict-markers")

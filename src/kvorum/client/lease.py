@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
+from collections import deque
 from functools import partial
 from itertools import count
 from time import monotonic
@@ -19,14 +20,14 @@ from kvorum.client.calls.methods import (
     LEASE_REVOKE,
     LEASE_TIME_TO_LIVE,
 )
-from kvorum.client.calls.retry import Deadline, Retry, checked_timeout
+from kvorum.client.calls.retry import Deadline, Retry, checked_timeout, exponential_delays
 from kvorum.client.calls.transport import FirstAttempt, Transport
 from kvorum.client.errors import (
     DeadlineExceededError,
     is_refusal,
 )
 from kvorum.client.keepalive import KeepAlive, KnownTtls, LeaseRenewer, renew_once
-from kvorum.errors import LeaseNotFoundError, WireError
+from kvorum.errors import LeaseNotFoundError, TransientError, WireError
 from kvorum.proto.rpc_pb2 import (
     LeaseGrantRequest,
     LeaseGrantResponse,
@@ -47,14 +48,16 @@ _log = logging.getLogger("kvorum.client")
 class Leases(Service):
     """Lease operations, available as `Client.leases`."""
 
-    __slots__ = ("_known_ttls", "_renewers")
+    __slots__ = ("_known_ttls", "_renewers", "_revokers")
 
     def __init__(self, transport: Transport) -> None:
         super().__init__(transport)
         self._known_ttls = KnownTtls()
         self._renewers = PerLoop(partial(LeaseRenewer, transport, self._known_ttls))
+        self._revokers = PerLoop(partial(LeaseRevoker, transport))
 
     async def close(self) -> None:
+        await self._revokers.get().close()
         await self._renewers.get().close()
 
     async def grant(
@@ -148,23 +151,62 @@ class Leases(Service):
                 raise raised
 
 
-async def end_lease(transport: Transport, lease_id: int, ttl_s: int) -> None:
-    """Revoke a lease through any member that can. If none can, log that it will expire."""
-    ring, options, backoff = transport.ring, transport.options, transport.backoff()
-    round_s = len(ring) * max(options.dial_timeout_s, options.read_attempt_s)
-    deadline = Deadline(min(ttl_s, max(REVOKE_TIMEOUT_S, round_s)))
-    endpoints, request, rejections_count = ring.endpoints, LeaseRevokeRequest(ID=lease_id), 0
-    for index in count(endpoints.index(transport.next_endpoint(ring))):
-        first = FirstAttempt(endpoints[index % len(endpoints)])
-        try:
-            await transport.unary(LEASE_REVOKE, request, timeout_s=deadline.left_s(), first=first)
-        except LeaseNotFoundError:
-            pass
-        except WireError as error:
-            rejections_count += not is_transient(error)
-            if rejections_count < len(endpoints) and not (deadline.passed or transport.closed):
-                await asyncio.sleep(backoff.next_delay_s())
-                continue
-            if not transport.closed:
-                _log.warning("lease %x was not revoked, and will expire: %r", lease_id, error)
-        return
+class LeaseRevoker:
+    """Revokes the leases that a client has given up, on one event loop.
+
+    Expiry is no substitute: after an outage, the next leader gives each lease a whole TTL again.
+    """
+
+    def __init__(self, transport: Transport) -> None:
+        self._transport = transport
+        self._overdue: deque[int] = deque()
+        self._task: asyncio.Task[None] | None = None
+
+    async def close(self) -> None:
+        await stop(self._task)
+
+    async def revoke(self, lease_id: int, ttl_s: int) -> None:
+        """Revoke a lease through any member that can. In an outage, go on in the background."""
+        transport = self._transport
+        ring, options, backoff = transport.ring, transport.options, transport.backoff()
+        round_s = len(ring) * max(options.dial_timeout_s, options.read_attempt_s)
+        deadline = Deadline(min(ttl_s, max(REVOKE_TIMEOUT_S, round_s)))
+        endpoints, request, rejections_count = ring.endpoints, LeaseRevokeRequest(ID=lease_id), 0
+        for index in count(endpoints.index(transport.next_endpoint(ring))):
+            first, left_s = FirstAttempt(endpoints[index % len(endpoints)]), deadline.left_s()
+            try:
+                await transport.unary(LEASE_REVOKE, request, timeout_s=left_s, first=first)
+            except WireError as error:
+                if isinstance(error, LeaseNotFoundError) or transport.closed:
+                    return
+                rejections_count += not is_transient(error)
+                if rejections_count < len(endpoints) and not deadline.passed:
+                    await asyncio.sleep(backoff.next_delay_s())
+                    continue
+                self._defer(lease_id, error)
+            return
+
+    def _defer(self, lease_id: int, error: WireError) -> None:
+        if not isinstance(error, TransientError):
+            _log.warning("lease %x was not revoked, and will expire: %r", lease_id, error)
+            return
+        _log.warning("lease %x will be revoked when the cluster is back: %r", lease_id, error)
+        self._overdue.append(lease_id)
+        if self._task is None or self._task.done():
+            self._task = asyncio.create_task(self._run(), name="kvorum-revocations")
+
+    async def _run(self) -> None:
+        """Send one request at a time, so that many leases cost no more in an outage than one."""
+        options, overdue = self._transport.options, self._overdue
+        delays = exponential_delays(options.retry_delay_s, options.retry_delay_s_max)
+        while overdue and not self._transport.closed:
+            request = LeaseRevokeRequest(ID=overdue.popleft())
+            try:
+                await self._transport.unary(LEASE_REVOKE, request, timeout_s=options.read_attempt_s)
+            except TransientError:
+                overdue.append(request.ID)
+                await asyncio.sleep(next(delays))
+            except LeaseNotFoundError:
+                pass
+            except WireError as error:
+                self._defer(request.ID, error)

@@ -8,7 +8,6 @@ from typing import TYPE_CHECKING
 
 from kvorum.client.background import result_of, stop
 from kvorum.client.errors import ClientClosedError, DeadlineExceededError
-from kvorum.client.lease import end_lease
 
 if TYPE_CHECKING:
     from kvorum.client.client import Client
@@ -67,4 +66,4 @@ class OwnedLease:
             await asyncio.wait([grant], timeout=transport.options.read_attempt_s)
             await stop(grant)
         if not grant.cancelled() and grant.exception() is None:
-            await end_lease(transport, grant.result().ID, self._ttl_s)
+            await self._client.leases._revokers.get().revoke(grant.result().ID, self._ttl_s)

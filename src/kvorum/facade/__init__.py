@@ -22,9 +22,10 @@ from kvorum.errors import (
     UnavailableError,
 )
 from kvorum.facade.cache import AsyncCache
+from kvorum.facade.election import AsyncElection
 from kvorum.facade.etcd import AsyncEtcd
 from kvorum.facade.lease import AsyncLease
-from kvorum.facade.lock import AsyncElection, AsyncHold, AsyncLock, LockTimeoutError
+from kvorum.facade.lock import AsyncHold, AsyncLock, LockTimeoutError
 from kvorum.facade.registration import AsyncRegistration
 from kvorum.facade.settings import Settings
 from kvorum.facade.sync import Cache, Election, Etcd, Hold, Lease, Lock, Registration, Watch

@@ -7,10 +7,10 @@ from collections.abc import Callable, ItemsView, Iterator, Mapping, ValuesView
 from kvorum.client.background import spawn, stop
 from kvorum.client.cache import Change, PrefixCache
 from kvorum.client.calls.call import DEFAULT, Timeout
-from kvorum.client.calls.retry import Deadline
+from kvorum.client.calls.retry import Deadline, checked_timeout
 from kvorum.client.errors import ClientClosedError, DeadlineExceededError
 from kvorum.errors import TransientError
-from kvorum.facade.resource import Context, Resource, check_callback, log, notify
+from kvorum.facade.resource import Context, Resource, check_callback, keep_starting, log, notify
 from kvorum.facade.values import Data, Event
 from kvorum.proto.kv_pb2 import KeyValue
 
@@ -23,12 +23,17 @@ class AsyncCache[T: str | bytes = str](Resource, Mapping[T, T]):
     """
 
     def __init__(
-        self, context: Context[T], prefix: Data, callback: Callable[[Event[T]], object] | None
+        self,
+        context: Context[T],
+        prefix: Data,
+        callback: Callable[[Event[T]], object] | None,
+        timeout_s: Timeout,
     ) -> None:
         super().__init__(context)
         self._codec = context.codec
-        self._prefix = self._codec.encode(prefix)
-        self._source = self._new_source()
+        self._prefix = self._codec.name(prefix)
+        self._timeout_s = timeout_s if timeout_s is DEFAULT else checked_timeout(timeout_s)
+        self._source = PrefixCache(context.client, self._prefix)
         self._values: dict[bytes, T | None] = {}
         self._count = 0
         self._error: Exception | None = None
@@ -41,7 +46,7 @@ class AsyncCache[T: str | bytes = str](Resource, Mapping[T, T]):
         self._loading: asyncio.Task[None] | None = None
 
     def __getitem__(self, key: Data) -> T:
-        if (value := self._contents().get(self._codec.encode(key))) is None:
+        if (value := self._contents().get(self._codec.key(key))) is None:
             raise KeyError(key)
         return value
 
@@ -60,7 +65,7 @@ class AsyncCache[T: str | bytes = str](Resource, Mapping[T, T]):
 
     def snapshot(self) -> dict[T, T]:
         """Return a copy in key order, as the store was at one revision."""
-        contents, decode = self._contents().copy(), self._codec.decode
+        contents, decode = self._contents().copy(), self._codec.decode_key
         return {
             decode(key): value for key in sorted(contents) if (value := contents[key]) is not None
         }
@@ -90,7 +95,12 @@ class AsyncCache[T: str | bytes = str](Resource, Mapping[T, T]):
         # An earlier start may have failed, and its clean-up closes its own source.
         self._source, self._values, self._count, self._error = self._new_source(), {}, 0, None
         try:
-            await self._source.start()
+            await keep_starting(
+                self._context.client,
+                f"loading the cache of {self._prefix!r}",
+                lambda timeout_s: self._source.start(timeout_s=timeout_s()),
+                self._timeout_s if self._inherited is None else DEFAULT,
+            )
         except TransientError as error:
             if self._inherited is None:
                 raise
@@ -141,7 +151,9 @@ class AsyncCache[T: str | bytes = str](Resource, Mapping[T, T]):
         return self._values
 
     def _apply(self, changes: list[Change]) -> None:
-        decode = self._codec.decode
+        decode, outside = self._codec.decode, self._codec.namespace.prefix
+        if self._prefix == outside:  # that key would have no name
+            changes = [change for change in changes if change.key != outside]
         try:
             update = {c.key: None if c.new is None else decode(c.new.value) for c in changes}
         except UnicodeError as error:  # the contents would be stale from now on

@@ -216,8 +216,9 @@ class LeaderFeed[T: str | bytes = str](_ListFeed[KeyValue, T]):
         if leader == self._leader:
             return []
         self._leader, decode = leader, self._codec.decode
+        name = self._codec.decode_key(self._name)
         value = decode(b"" if leader is None else leader.value)
-        return [Event(decode(self._name), value, leader is None, self._source.revision)]
+        return [Event(name, value, leader is None, self._source.revision)]
 
 
 def range_feed[T: str | bytes](

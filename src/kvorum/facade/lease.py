@@ -40,7 +40,7 @@ class AsyncLease(Resource):
         return not self.is_alive
 
     async def revoke(self) -> None:
-        """Revoke the lease and delete its keys. If no member is reachable, it expires instead."""
+        """Revoke the lease and delete its keys. In an outage, that goes on in the background."""
         await self.__aexit__()
 
     async def _start(self) -> None:

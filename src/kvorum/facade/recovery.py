@@ -19,10 +19,11 @@ class Recovery:
 
     Args:
         action: What follows a pause. It begins each warning.
+        pause_s_max: The longest pause, if it is not `PAUSE_S_MAX`.
     """
 
-    def __init__(self, action: str) -> None:
-        self._action = action
+    def __init__(self, action: str, pause_s_max: float | None = None) -> None:
+        self._action, self._pause_s_max = action, pause_s_max or PAUSE_S_MAX
         self._pause_s = FIRST_PAUSE_S
         self._problem, self._logged_s = "", 0.0
 
@@ -42,5 +43,5 @@ class Recovery:
             self._logged_s = monotonic()
             log.warning("%s: %s", self._action, problem)
         pause_s = random.uniform(self._pause_s / 2, self._pause_s)
-        self._problem, self._pause_s = problem, min(2 * self._pause_s, PAUSE_S_MAX)
+        self._problem, self._pause_s = problem, min(2 * self._pause_s, self._pause_s_max)
         await asyncio.sleep(pause_s)

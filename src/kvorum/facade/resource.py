@@ -3,18 +3,56 @@
 import asyncio
 import inspect
 import logging
+import warnings
 from collections.abc import AsyncIterator, Awaitable, Callable, Generator
-from contextlib import asynccontextmanager
-from typing import Any, Self
+from contextlib import asynccontextmanager, suppress
+from typing import Any, Final, Self
 
 from kvorum.client import Client, ClientClosedError
 from kvorum.client.background import PerLoop, result_of
+from kvorum.client.calls.call import DEFAULT, Timeout
 from kvorum.client.calls.process import process_key
-from kvorum.client.calls.retry import checked_timeout
-from kvorum.errors import WireError
+from kvorum.client.calls.retry import Deadline, checked_timeout
+from kvorum.client.errors import DeadlineExceededError
+from kvorum.errors import LeaseNotFoundError, TransientError, WireError
 from kvorum.facade.values import Codec
 
+START_SLACK_S: Final = 0.5
+"""Lets the last request of a start time out by itself, because its error names the cause."""
+
 log = logging.getLogger("kvorum.client")
+
+
+class Interrupts:
+    """Blocks of any tasks, which end early and without an error when `fire` is called."""
+
+    def __init__(self) -> None:
+        self._scopes: dict[asyncio.Timeout, tuple[asyncio.AbstractEventLoop, float]] = {}
+
+    @asynccontextmanager
+    async def scope(self, delay_s: float = 0.0) -> AsyncIterator[None]:
+        """Cancel the block `delay_s` after a `fire`. Check for an earlier one inside the block."""
+        limit = asyncio.timeout(None)
+        try:
+            async with limit:
+                self._scopes[limit] = asyncio.get_running_loop(), delay_s
+                try:
+                    yield
+                finally:
+                    del self._scopes[limit]
+        except TimeoutError:
+            if not limit.expired():
+                raise
+
+    def fire(self) -> None:
+        """End the open blocks. It takes no lock, so any thread or signal handler may call it."""
+        for limit, (loop, delay_s) in self._scopes.copy().items():
+            with suppress(RuntimeError):  # the loop is closed
+                loop.call_soon_threadsafe(self._interrupt, limit, loop.time() + delay_s)
+
+    def _interrupt(self, limit: asyncio.Timeout, when_s: float) -> None:
+        if limit in self._scopes and limit.when() is None:
+            limit.reschedule(when_s)
 
 
 class Context[T: str | bytes = str]:
@@ -63,16 +101,24 @@ class Resource:
     A start that has failed or was cancelled leaves nothing behind, and can be tried again.
     """
 
+    _is_unawaited = False
+
     def __init__(self, context: Context[Any]) -> None:
         self._context = context
         self._is_started = self._has_ended = False
         self._starting = asyncio.Lock()
         self._process = 0
 
+    def __del__(self) -> None:
+        if self._is_unawaited:
+            text = f"{type(self).__name__} was never started: use await or async with"
+            warnings.warn(text, RuntimeWarning, stacklevel=2, source=self)
+
     def __await__(self) -> Generator[Any, None, Self]:
         return self.__aenter__().__await__()
 
     async def __aenter__(self) -> Self:
+        self._is_unawaited = False
         async with self._starting:
             if self._context.is_closed:
                 raise ClientClosedError
@@ -92,8 +138,14 @@ class Resource:
         return self
 
     async def __aexit__(self, *_: object) -> None:
+        self._is_unawaited = False
         if (cleanup := self._abandon()) is not None:
             await result_of(cleanup)
+
+    def _warn_unless_awaited(self) -> Self:
+        """Warn like a coroutine, if the caller drops this resource without starting it."""
+        self._is_unawaited = True
+        return self
 
     def _abandon(self) -> asyncio.Task[None] | None:
         """End the resource without waiting, unless it has ended or is a parent process's."""
@@ -117,6 +169,37 @@ class Resource:
     def _stop(self) -> asyncio.Task[None] | None:
         """Undo a start, however far it got. Return the clean-up, if some of that takes time."""
         raise NotImplementedError
+
+
+async def keep_starting(
+    client: Client,
+    activity: str,
+    attempt: Callable[[Callable[[], float | None]], Awaitable[None]],
+    timeout_s: Timeout,
+) -> None:
+    """Repeat `attempt` through outages and alarms until `timeout_s`. By default, try it once.
+
+    The argument of `attempt` returns the timeout of its next request.
+    """
+    if timeout_s is DEFAULT:
+        return await attempt(lambda: client.transport.options.timeout_s)
+    deadline, backoff = Deadline(timeout_s), client.transport.backoff()
+    limit = asyncio.timeout(None if timeout_s is None else timeout_s + START_SLACK_S)
+    try:
+        async with limit:
+            while True:
+                try:
+                    return await attempt(deadline.left_s)
+                except (TransientError, LeaseNotFoundError) as error:
+                    delay_s, left_s = backoff.next_delay_s(), deadline.left_s()
+                    if left_s is not None and left_s <= delay_s:
+                        raise
+                    backoff.report(activity, error)
+                await asyncio.sleep(delay_s)
+    except TimeoutError:
+        if not limit.expired():
+            raise
+        raise DeadlineExceededError(",".join(client.endpoints)) from None
 
 
 async def wait_at_most(wait: Callable[[], Awaitable[object]], timeout_s: float | None) -> None:

@@ -26,6 +26,11 @@ class Settings(TypedDict, total=False):
     timeout_s: float | None
     """The default timeout of a request: 5 s unless set here or in `options`."""
     options: ClientOptions | None
+    namespace: str | bytes | None
+    """A prefix that is added to every key, lock and election, and removed from results.
+
+    It is no access control, and the low-level client ignores it.
+    """
 
 
 def new_client(endpoints: Sequence[str], settings: Settings) -> Client:

@@ -11,15 +11,15 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Any, Final
 
+from kvorum.client.namespace import KeyPrefix
 from kvorum.proto import election_pb2 as election
 from kvorum.proto import lock_pb2 as lock
 from kvorum.proto import rpc_pb2 as rpc
-from kvorum.proto.ranges import EVERYTHING_AFTER, prefix_end
 
 _ELECTION: Final = "/v3electionpb.Election"
 
 
-class Namespace:
+class Namespace(KeyPrefix):
     """Adds the prefix to requests and strips it from responses, in place.
 
     `to_member` and `to_client` map method paths to their rewrite functions. `to_client` also gives
@@ -27,14 +27,14 @@ class Namespace:
     """
 
     def __init__(self, prefix: bytes) -> None:
-        self._prefix = prefix
-        key, name, leader = self._add_to_key, self._add_to_name, self._add_to_leader
+        super().__init__(prefix)
+        key, name, leader = self.add_to_key, self._add_to_name, self._add_to_leader
         self.to_member: dict[str, Callable[[Any], None]] = {
             "/etcdserverpb.KV/Range": self.add_to_range,
             "/etcdserverpb.KV/RangeStream": self.add_to_range,
             "/etcdserverpb.KV/Put": key,
             "/etcdserverpb.KV/DeleteRange": self.add_to_range,
-            "/etcdserverpb.KV/Txn": self._add_to_txn,
+            "/etcdserverpb.KV/Txn": self.add_to_txn,
             "/v3lockpb.Lock/Lock": name,
             "/v3lockpb.Lock/Unlock": key,
             f"{_ELECTION}/Campaign": name,
@@ -62,46 +62,20 @@ class Namespace:
             f"{_ELECTION}/Observe": (election.LeaderResponse, self._strip_kv),
         }
 
-    # Requests. An empty key is left empty, so that the member rejects it.
-
-    def _add_to_key(self, message: Any) -> None:
-        if message.key:
-            message.key = self._prefix + message.key
+    # Requests
 
     def _add_to_name(self, message: Any) -> None:
         """Prefix even an empty name, which the member accepts; its keys begin with `/`."""
-        message.name = self._prefix + message.name
-
-    def add_to_range(self, message: Any) -> None:
-        """Prefix the `key` and `range_end` of any message."""
-        if not message.key:
-            return
-        message.key = self._prefix + message.key
-        if message.range_end == EVERYTHING_AFTER:
-            message.range_end = prefix_end(self._prefix)
-        elif message.range_end:
-            message.range_end = self._prefix + message.range_end
-
-    def _add_to_txn(self, txn: Any) -> None:
-        for compare in txn.compare:
-            self.add_to_range(compare)
-        for operation in (*txn.success, *txn.failure):
-            kind = operation.WhichOneof("request")
-            if kind == "request_txn":
-                self._add_to_txn(operation.request_txn)
-            elif kind == "request_put":
-                self._add_to_key(operation.request_put)
-            elif kind is not None:
-                self.add_to_range(getattr(operation, kind))
+        message.name = self.prefix + message.name
 
     def _add_to_leader(self, message: Any) -> None:
-        message.leader.name = self._prefix + message.leader.name
-        message.leader.key = self._prefix + message.leader.key
+        message.leader.name = self.prefix + message.leader.name
+        message.leader.key = self.prefix + message.leader.key
 
     # Responses
 
     def _strip_key(self, message: Any) -> None:
-        message.key = message.key.removeprefix(self._prefix)
+        message.key = message.key.removeprefix(self.prefix)
 
     def strip_event(self, event: Any) -> None:
         """Strip the prefix from a watch event."""
@@ -137,10 +111,10 @@ class Namespace:
 
     def _strip_lease(self, response: Any) -> None:
         """Strip the prefix from a lease's keys, and hide those outside the namespace."""
-        own = [key for key in response.keys if key.startswith(self._prefix)]
+        own = [key for key in response.keys if key.startswith(self.prefix)]
         del response.keys[:]
-        response.keys.extend(key.removeprefix(self._prefix) for key in own)
+        response.keys.extend(key.removeprefix(self.prefix) for key in own)
 
     def _strip_leader(self, response: Any) -> None:
-        response.leader.name = response.leader.name.removeprefix(self._prefix)
-        response.leader.key = response.leader.key.removeprefix(self._prefix)
+        response.leader.name = response.leader.name.removeprefix(self.prefix)
+        response.leader.key = response.leader.key.removeprefix(self.prefix)

@@ -15,7 +15,7 @@ from pathlib import Path
 from typing import Self, Unpack
 
 from kvorum.client import Client
-from kvorum.errors import LeaseNotFoundError, WireError
+from kvorum.errors import CompactedError, LeaseNotFoundError, WireError
 from kvorum.facade import AsyncEtcd, Etcd, Settings
 from kvorum.facade.loop import run
 from kvorum.ops.local.cluster import READY_S_MAX, STATUS_S_MAX, LocalCluster
@@ -165,6 +165,14 @@ class EtcdCluster:
             time.sleep(POLL_S)
         raise LocalClusterError("the cluster has no leader")
 
+    def expire_leases(self) -> None:
+        """End every lease now, which deletes the keys of all locks, leaders and registrations."""
+        self._admin.call(_revoke_leases)
+
+    def compact(self) -> None:
+        """Discard all history, so that a read or a watch of an earlier revision fails."""
+        self._admin.call(_compact)
+
     def reset(self) -> bool:
         """Delete all keys and leases, and return whether the cluster is fit for another test.
 
@@ -180,17 +188,14 @@ class EtcdCluster:
             return False
 
     async def _reset(self, client: Client) -> bool:
-        _, leases, users, roles, members, alarms = await asyncio.gather(
+        _, _, users, roles, members, alarms = await asyncio.gather(
             client.kv.delete(*prefix_range(b"")),
-            client.leases.list(),
+            _revoke_leases(client),
             client.auth.user_list(),
             client.auth.role_list(),
             client.cluster.member_list(),
             client.maintenance.alarms(),
         )
-        for lease in leases.leases:
-            with suppress(LeaseNotFoundError):
-                await client.leases.revoke(lease.ID)
         expected = ["root"] if self._password else []
         is_auth_intact = list(users.users) == list(roles.roles) == expected
         return is_auth_intact and len(members.members) == self._size and not alarms.alarms
@@ -244,6 +249,18 @@ class EtcdCluster:
         holder.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
         holder.bind((HOST, 0))
         return int(holder.getsockname()[1])
+
+
+async def _revoke_leases(client: Client) -> None:
+    for lease in (await client.leases.list()).leases:
+        with suppress(LeaseNotFoundError):
+            await client.leases.revoke(lease.ID)
+
+
+async def _compact(client: Client) -> None:
+    revision = (await client.kv.get(b"\0", count_only=True)).header.revision
+    with suppress(CompactedError):  # nothing was written since the last compaction
+        await client.kv.compact(revision, physical=True)
 
 
 async def _enable_auth(password: str, client: Client) -> None:

@@ -1,6 +1,7 @@
 from __future__ import annotations
 
 from collections.abc import AsyncIterator, Iterator
+from contextlib import contextmanager
 
 import pytest
 
@@ -16,16 +17,44 @@ def endpoint() -> Iterator[str]:
 
 
 @pytest.fixture
-def etcd(endpoint: str) -> Iterator[Etcd]:
-    with Etcd(endpoint, timeout_s=30) as etcd:
-        etcd.delete_prefix("")
+def namespace() -> str:
+    """That of the clients below. `test_facade_namespace.py` overrides it."""
+    return ""
+
+
+@pytest.fixture
+def etcd(endpoint: str, namespace: str) -> Iterator[Etcd]:
+    with emptied(endpoint, namespace) as etcd:
         yield etcd
 
 
 @pytest.fixture
-async def client(etcd: Etcd, endpoint: str) -> AsyncIterator[AsyncEtcd]:
-    async with AsyncEtcd(endpoint, timeout_s=30) as client:
+async def client(etcd: Etcd, endpoint: str, namespace: str) -> AsyncIterator[AsyncEtcd]:
+    async with AsyncEtcd(endpoint, timeout_s=30, namespace=namespace) as client:
         yield client
+
+
+@contextmanager
+def emptied(endpoint: str, namespace: str) -> Iterator[Etcd]:
+    """Yield a client without keys. Those just outside its namespace must stay untouched."""
+    with (
+        Etcd(endpoint, timeout_s=30) as whole,
+        Etcd(endpoint, timeout_s=30, namespace=namespace) as etcd,
+    ):
+        (whole if namespace else etcd).delete_prefix("")
+        if not namespace:
+            yield etcd
+            return
+        after = namespace[:-1] + chr(ord(namespace[-1]) + 1)
+        neighbors = ["\0", "a", "k/1", namespace[:-1], namespace, after]
+        for key in neighbors:
+            whole.put(key, "outside")
+        before = whole.get_entries("")
+        yield etcd
+        entries = whole.get_entries("")
+        assert [
+            e for e in entries if e.key == namespace or not e.key.startswith(namespace)
+        ] == before
 
 
 @pytest.fixture(scope="package", params=["kvorum", "stock3.6"])
@@ -38,8 +67,7 @@ def any_endpoint(request: pytest.FixtureRequest, endpoint: str) -> Iterator[str]
 
 
 @pytest.fixture
-def any_etcd(any_endpoint: str) -> Iterator[Etcd]:
+def any_etcd(any_endpoint: str, namespace: str) -> Iterator[Etcd]:
     """Like `etcd`, on Kvorum and on stock etcd."""
-    with Etcd(any_endpoint, timeout_s=30) as etcd:
-        etcd.delete_prefix("")
+    with emptied(any_endpoint, namespace) as etcd:
         yield etcd

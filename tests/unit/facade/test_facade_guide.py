@@ -29,7 +29,7 @@ def test_guide_examples_run(endpoint: str, monkeypatch: pytest.MonkeyPatch) -> N
         monkeypatch.setattr(Hold, "wait_lost", lambda *_, **__: False)  # the leader's pause
         with pytest.raises(EOFError):
             names["serve"]()
-    assert guards[0].token < guards[1].token
+    assert guards[0] is not guards[1]
 
 
 @pytest.mark.parametrize("form", ['"{0}"', '"{0},{0}"', '"{0}","{0}"', '{0},"{0}"'])

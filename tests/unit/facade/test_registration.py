@@ -4,17 +4,27 @@ from __future__ import annotations
 
 import asyncio
 import threading
+from concurrent.futures import ThreadPoolExecutor
 from itertools import pairwise
 from pathlib import Path
 
 import pytest
 
-from kvorum import AsyncEtcd, Etcd, PermissionDeniedError, UnavailableError
+from kvorum import (
+    AsyncEtcd,
+    ClientOptions,
+    ConnectDeadlineError,
+    Etcd,
+    PermissionDeniedError,
+    RequestError,
+    UnavailableError,
+)
+from kvorum.client import lease
 from kvorum.facade import recovery
 from kvorum.proto.auth_pb2 import Permission
 from kvorum.testing import EtcdCluster
 from tests.support.servers import free_port, start_server
-from tests.support.waiting import wait_until
+from tests.support.waiting import async_wait_until, wait_until
 
 
 def test_later_registration_takes_the_key_and_the_earlier_one_waits(any_etcd: Etcd) -> None:
@@ -49,18 +59,93 @@ def test_key_moves_from_a_lost_lease_without_a_deletion(any_etcd: Etcd) -> None:
         wait_until(lambda: etcd.call(lambda c: c.leases.time_to_live(lost.lease_id)).TTL == -1)
 
 
+@pytest.mark.parametrize("way", ["update", "replace"])
+def test_changed_value_returns_after_a_loss(any_etcd: Etcd, way: str) -> None:
+    etcd = any_etcd
+    with etcd.register("k", "serving") as registration, etcd.watch("k") as events:
+        if way == "update":
+            assert registration.update("draining")
+        else:
+            assert etcd.replace("k", "serving", "draining")
+        etcd.delete("k")
+        assert [next(events).value for _ in range(3)] == ["draining", "", "draining"]
+    assert etcd.get("k") is None
+
+
+def test_update_waits_for_another_writer_and_raises_for_a_bad_value(etcd: Etcd) -> None:
+    with etcd.register("k", "first") as registration:
+        with pytest.raises(RequestError, match="too large"):
+            registration.update("x" * 1_700_000)
+        etcd.delete("k")
+        wait_until(lambda: etcd.get("k") == "first")
+        etcd.put("k", "theirs")
+        assert (registration.update("second"), etcd.get("k")) == (False, "theirs")
+        etcd.delete("k")
+        wait_until(lambda: etcd.get("k") == "second")
+    with pytest.raises(RuntimeError, match="closed"):
+        registration.update("third")
+
+
+async def test_failed_update_is_written_in_the_background(client: AsyncEtcd, monkeypatch) -> None:
+    async def commit(*_: object, **__: object) -> None:
+        monkeypatch.undo()
+        raise UnavailableError
+
+    async def is_written() -> bool:
+        return await client.get("k") == "new"
+
+    async with client.register("k", "old") as registration:
+        monkeypatch.setattr(type(client.client.kv), "commit", commit)
+        assert not await registration.update("new")
+        await async_wait_until(is_written)
+
+
+@pytest.mark.slow
+def test_start_waits_for_the_cluster_and_given_up_keys_go_when_it_is_back(monkeypatch) -> None:
+    monkeypatch.setattr(lease, "REVOKE_TIMEOUT_S", 0.1)
+    options = ClientOptions(timeout_s=1, dial_timeout_s=0.5, read_attempt_s=0.5)
+    with (
+        start_server() as server,
+        ThreadPoolExecutor() as threads,
+        Etcd(server.target, options=options) as etcd,
+    ):
+        with etcd.register("old", "v", ttl_s=600, timeout_s=30), etcd.lock("lock", ttl_s=600):
+            server.kill9()
+        registering = threads.submit(etcd.register, "new", "v", timeout_s=None)
+        loading = threads.submit(etcd.cache, "", timeout_s=None)
+        with pytest.raises(ConnectDeadlineError):
+            etcd.cache("", timeout_s=1.5)
+        server.restart()
+        assert registering.result(60).is_registered
+        cache = loading.result(60)
+        wait_until(lambda: cache.snapshot() == {"new": "v"})
+
+
+async def test_call_that_is_never_awaited_warns(client: AsyncEtcd) -> None:
+    for call in (
+        lambda: client.register("k", "v"),
+        lambda: client.watch("k", callback=print),
+        lambda: client.watch_leader("k"),
+        lambda: client.cache("k"),
+        lambda: client.lease(5),
+    ):
+        with pytest.warns(RuntimeWarning, match="was never started"):
+            call()
+
+
 def test_first_attempt_raises_if_no_member_is_reachable() -> None:
     with Etcd(f"127.0.0.1:{free_port()}", timeout_s=0.05) as etcd, pytest.raises(UnavailableError):
         etcd.register("k", "v")
 
 
 @pytest.mark.slow
-def test_key_expires_if_its_block_ends_in_an_outage() -> None:
-    with start_server() as server, Etcd(server.target, timeout_s=30) as etcd:
-        with etcd.register("k", "v", ttl_s=2):
+def test_key_expires_if_its_client_is_closed_in_an_outage() -> None:
+    with start_server() as server:
+        with Etcd(server.target, timeout_s=30) as etcd, etcd.register("k", "v", ttl_s=2):
             server.kill9()
         server.restart()
-        wait_until(lambda: etcd.get("k") is None)
+        with Etcd(server.target, timeout_s=30) as etcd:
+            wait_until(lambda: etcd.get("k") is None)
 
 
 @pytest.mark.slow

@@ -15,6 +15,14 @@ def test_result_is_true_exactly_if_it_succeeded(any_etcd: Etcd) -> None:
     assert list(map(bool, claims)) == [True, False]
 
 
+def test_low_level_response_is_true_exactly_if_it_succeeded(any_etcd: Etcd) -> None:
+    inner = RequestOp(request_txn=TxnRequest(compare=[compare_version(b"none", ">", 0)]))
+    response = any_etcd.call(lambda client: client.kv.txn().then(inner).commit())
+    assert response
+    assert not response.responses[0].response_txn
+    assert not any_etcd.call(lambda client: client.kv.commit(inner.request_txn))
+
+
 def test_comparison_has_no_truth_value() -> None:
     t = AsyncEtcd().transactions
     for ask in (
@@ -23,6 +31,8 @@ def test_comparison_has_no_truth_value() -> None:
         lambda: 5 < t.version("a") < 9,
         lambda: t.value("a") in ("1", "2"),
         lambda: bool(t.value("a")),
+        lambda: t.put("a", "1") and t.put("b", "2"),
+        lambda: op_delete(b"a") or op_delete(b"b"),
         lambda: bool(compare_version(b"a", "=", 0)),
     ):
         with pytest.raises(TypeError, match="no truth value"):
