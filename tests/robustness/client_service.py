@@ -28,7 +28,8 @@ def write_as_leader(etcd: Any, hold: Any, flags: Any) -> Any:
     """Succeeds if a later leader has written. Only the guard stops a deposed one."""
     t, token = etcd.transactions, f"{hold.token:020}"
     writes = [t.put("token", token), t.put("leader", flags.get("flags/probe", ""))]
-    return etcd.transaction([t.value("token") > token], [], writes, guard=hold)
+    # Stock drops a write that it has forwarded to a killed leader, and lets it time out.
+    return etcd.transaction([t.value("token") > token], [], writes, guard=hold, timeout_s=2)
 
 
 def publish(etcd: Any, registration: Any, flags: Any) -> Any:
