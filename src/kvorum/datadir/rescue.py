@@ -63,10 +63,10 @@ def rescue_database(damaged: Path, target: Path, last_index: int) -> list[str]:
             losses.append(
                 "the writes that only the WAL has: after a crash, usually its last 100 ms"
             )
-        keys = _Keys(salvage)
-        keys.add_saved_index(damaged.with_name(saved_index.NAME), salvage.meta.stamp or b"")
         finished, scheduled = compact_revisions(meta.get)
-        losses += keys.describe_losses(finished)
+        keys = _Keys(salvage, finished)
+        keys.add_saved_index(damaged.with_name(saved_index.NAME), salvage.meta.stamp or b"")
+        losses += keys.describe_losses()
         if revision := max(keys.revision, finished, scheduled):
             meta[buckets.SCHEDULED_COMPACT_REV] = row_key(revision)
             meta[buckets.FINISHED_COMPACT_REV] = row_key(revision)
@@ -145,8 +145,11 @@ class _Keys:
     """What is known of the bucket `key`."""
 
     salvage: Salvage
+    compacted: int
     newest: dict[bytes, bytes] = field(default_factory=dict)
     """Each key's newest row, sound or lost."""
+    created: dict[bytes, int] = field(default_factory=dict)
+    """Each key's `create_revision`, as of the rows so far; 0 once it is deleted."""
     lost: dict[bytes, bytes] = field(default_factory=dict)
     """The key of each lost row, where that is known."""
     gaps: list[_Gap] = field(default_factory=list)
@@ -156,18 +159,44 @@ class _Keys:
     def __post_init__(self) -> None:
         previous = b""
         for item in self.salvage.rows(KEY.name):
-            named = _name_of(item) if isinstance(item, Loss) else (item[0], summary_of(item[1])[0])
+            if isinstance(item, Loss):
+                named = self._name_of(item)
+            else:
+                key, created, _, _ = summary_of(item[1])
+                named = item[0], key, created
             is_open = bool(self.gaps) and self.gaps[-1].before is None
             if named is None:
                 self.gaps += [] if is_open else [_Gap(previous)]
                 continue
-            previous, key = named
+            previous, key, created = named
+            self.created[key] = created
             if is_open:
                 self.gaps[-1].before = previous
             if isinstance(item, Loss):
                 self.lost[previous] = key
             self.newest[key] = previous
         self.revision = main_of(previous)
+
+    def _name_of(self, loss: Loss) -> tuple[bytes, bytes, int] | None:
+        """Return a damaged row's row key, user's key and `create_revision`, if they are credible.
+
+        A put holds both of its revisions right after its key. The damage is elsewhere if they
+        agree with the row key, and with that key's history.
+        """
+        if loss.row is None:
+            return None
+        row, stored = loss.row
+        with suppress(CorruptionError, DecodeError, IndexError):
+            check_row(row)
+            if loss.is_exact:
+                return row, *summary_of(stored)[:2]
+            size, start = read_varint(stored, 1)
+            key, revision = stored[start : start + size], main_of(row)
+            created, mod_at = read_varint(stored, start + size + 1)
+            expected = self.created.get(key) or (revision if revision > self.compacted else created)
+            if created == expected and stored.startswith(mod_field(revision), mod_at):
+                return row, key, created
+        return None
 
     def add_saved_index(self, path: Path, stamp: bytes) -> None:
         """Find the keys whose newest row, when the index was saved, is in a gap."""
@@ -183,7 +212,7 @@ class _Keys:
                 self.saved_revision = saved.head.revision
                 self.revision = max(self.revision, self.saved_revision)
 
-    def describe_losses(self, compacted: int) -> Iterator[str]:
+    def describe_losses(self) -> Iterator[str]:
         for row, key in sorted(self.lost.items()):
             if self.newest[key] != row:
                 yield f"the old revision {main_of(row)} of the key {_quoted(key)}"
@@ -200,7 +229,7 @@ class _Keys:
                 text = f"revisions {min(first, last)} to {last}"
             if last is not None and last <= self.saved_revision:
                 yield f"{text}; each key that is lost with them is named above"
-            elif (last is not None and last <= compacted) or not gap.after:
+            elif (last is not None and last <= self.compacted) or not gap.after:
                 yield f"{text}, of unknown keys; those that no later revision has put are missing"
             else:
                 yield (
@@ -220,22 +249,3 @@ class _Keys:
                 losses.append(f"the key {_quoted(key)}, which would never expire without its lease")
             else:
                 yield item
-
-
-def _name_of(loss: Loss) -> Row | None:
-    """Return a damaged row's row key and its user's key, if they are credible.
-
-    A put also holds its revision, right after its key. If the two agree, the damage is elsewhere.
-    """
-    if loss.row is not None:
-        row, stored = loss.row
-        with suppress(CorruptionError, DecodeError, IndexError):
-            check_row(row)
-            size, start = read_varint(stored, 1)
-            key = stored[start : start + size]
-            if loss.is_exact:
-                return row, key
-            _, mod_at = read_varint(stored, start + size + 1)
-            if stored.startswith(mod_field(main_of(row)), mod_at):
-                return row, key
-    return None

@@ -98,6 +98,25 @@ def test_key_whose_newest_row_is_damaged_is_left_out_and_named(tmp_path, distanc
     assert report == "the key 'k1', whose newest revision 4 is damaged"
 
 
+@pytest.mark.parametrize(
+    ("sound", "damaged", "expected"),
+    [
+        (b"newest", b"garbag", "the key 'k1', whose newest revision 4 is damaged"),
+        (b"k1", b"zz", "below 4 may have an older value"),
+        (b"k1", b"k2", "below 4 may have an older value"),
+    ],
+)
+def test_garbage_in_a_row_never_names_another_key(tmp_path, sound, damaged, expected):
+    with closing(Backend.open(path := tmp_path / "db", fsync=False)) as backend:
+        store = Store(backend, AnyLease())
+        for key, value in ((b"k2", b"other"), (b"k1", b"older"), (b"k1", b"newest"), (b"k3", b"")):
+            put_fast(store, key, value)
+    overwrite(path, path.read_bytes().rindex(sound), damaged)
+    contents, report = rescue(path)
+    assert expected in report
+    assert b"k2" in keys_in(contents)
+
+
 def test_flipped_bit_in_a_branch_loses_nothing(tmp_path):
     live = write_history(path := tmp_path / "db", Random(1))
     branch = next(place for place in places_of(path) if place.kind == "branch")
