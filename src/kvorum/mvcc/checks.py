@@ -166,7 +166,10 @@ def _check_operations(
                 continue
             effects |= WRITES
             if kind == "request_put":
-                check_put(operation.request_put)
+                put = operation.request_put
+                check_put(put)
+                if put.ignore_value:  # apply reads that value, as it does for a compare
+                    lookups.append(Compare(key=put.key, target=_BY_VALUE))
             elif kind == "request_delete_range":
                 deletion = operation.request_delete_range
                 check_delete_range(deletion)
