@@ -22,3 +22,11 @@ def alarm_name(kind: int) -> str:
 def damage_status() -> StatusError:
     """Return the error for a request that has met damage. Its client tries another member."""
     return StatusError(Code.UNAVAILABLE, DATABASE_DAMAGED)
+
+
+def data_loss_status() -> StatusError:
+    """Return the error for a snapshot, hash or defragmentation that has met damage.
+
+    These are about one member. After `Unavailable`, clients would ask it again without end.
+    """
+    return StatusError(Code.DATA_LOSS, DATABASE_DAMAGED)

@@ -124,12 +124,13 @@ READS = {
 
 
 @pytest.mark.parametrize("read", READS)
-async def test_read_of_damage_is_unavailable_and_an_only_voter_serves_the_rest(tmp_path, read):
+async def test_read_of_damage_fails_and_an_only_voter_serves_the_rest(tmp_path, read):
     path, body = READS[read]
     async with filled(tmp_path) as (member, client):
         damage(member)
         response = await request(member, f"/v3/{path}", json.dumps(body))
-        assert (response.status, DATABASE_DAMAGED in response.text) == (503, True), response.text
+        status = 503 if path == "kv/range" else 500  # only a read can be tried on another member
+        assert (response.status, DATABASE_DAMAGED in response.text) == (status, True), response.text
         assert DATABASE_DAMAGED in (await client.maintenance.status()).errors
         assert (await client.kv.get(SOUND)).kvs[0].value == value_of(SOUND)
         await client.kv.put(b"later", b"")
@@ -203,6 +204,9 @@ async def test_write_that_needs_a_damaged_value_is_refused_before_raft(tmp_path)
             member.server.api.txn(*encoded(TxnRequest(compare=[compare], success=[put(b"a")])))
         with pytest.raises(CorruptionError):
             member.server.api.put(*encoded(PutRequest(key=DAMAGED, ignore_value=True)))
+        keeping = RequestOp(request_put=PutRequest(key=DAMAGED, ignore_value=True))
+        with pytest.raises(CorruptionError):
+            member.server.api.txn(*encoded(TxnRequest(success=[keeping])))
         await client.kv.put(b"later", b"")
 
 

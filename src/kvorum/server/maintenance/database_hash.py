@@ -9,7 +9,7 @@ from kvorum.clock import monotonic_s
 from kvorum.errors import Code, CorruptionError, StatusError, describe_error
 from kvorum.mvcc.hashing import hash_database
 from kvorum.mvcc.store import Store
-from kvorum.proto.alarms import damage_status
+from kvorum.proto.alarms import data_loss_status
 from kvorum.server.metrics.counters import MemberCounters
 from kvorum.server.scheduling.time_budget import Background, next_turn
 from kvorum.storage.bbolt import BoltFile
@@ -49,7 +49,7 @@ class DatabaseHash:
                     self._last = (self._begun_count, await self._hash_last_commit())
                 except CorruptionError as error:
                     self._store.backend.on_damage(error)
-                    raise damage_status() from None
+                    raise data_loss_status() from None
                 except OSError as error:
                     reason = describe_error(error)
                     raise StatusError(Code.UNKNOWN, f"etcdserver: {reason}") from error

@@ -9,7 +9,7 @@ from kvorum.clock import monotonic_s
 from kvorum.errors import CorruptionError
 from kvorum.mvcc.hashing import HashKV
 from kvorum.mvcc.store import Store
-from kvorum.proto.alarms import damage_status
+from kvorum.proto.alarms import data_loss_status
 from kvorum.server.apply.compaction_pace import COMPACTION_POLL_S
 from kvorum.server.metrics.counters import MemberCounters
 from kvorum.server.scheduling.time_budget import Background, next_turn
@@ -82,7 +82,7 @@ class KeyHashes:
                     run.is_done = job.step()
                     await next_turn(Background.HASH)
         except CorruptionError:
-            raise damage_status() from None
+            raise data_loss_status() from None
         finally:
             run.waiters -= 1
             if not run.waiters:
