@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
+import json
 import os
 import signal
+from functools import partial
 
 import pytest
 
@@ -17,6 +19,7 @@ from tests.support.runbook.endpoints import at
 from tests.support.runbook.writer import Writer
 from tests.support.servers import free_port, start_server
 from tests.support.storage.bbolt.damage import flip_after
+from tests.support.waiting import wait_until
 
 VALUES = {f"/app/{number}": f"balance of {number};" + "x" * 900 for number in range(10, 40)}
 
@@ -95,6 +98,50 @@ def test_member_is_replaced_while_another_is_damaged_too(tmp_path):
         assert values_in([cluster.members[new].client_url]) == VALUES
         listed = answer_of("member", "list", f"--endpoints={cluster.endpoints[2]}", code=FAILED)
         assert listed["problems"] == ["m2 has a damaged database"]
+
+
+@pytest.mark.extended
+def test_damaged_leader_is_relieved_so_that_a_new_member_gets_a_snapshot(tmp_path):
+    flags = ["--snapshot-count=10", "--snapshot-catchup-entries=1"]
+    with start_cluster(flags=flags) as cluster, background_runs(tmp_path) as begin:
+        fill(cluster.members)
+        leader = cluster.wait_leader()
+        damage(cluster.members[leader], 20)
+        cluster.wait_leader(other_than=leader)
+        status = cluster.members[leader].request("/v3/maintenance/status", "{}")
+        own_id = int(json.loads(status.text)["header"]["member_id"])
+        assert etcdctl(at(cluster), "move-leader", f"{own_id:x}").returncode == 0
+        run, new = replace(cluster, begin, (leader + 1) % 3)
+        run.wait_for_output("problems remain")
+        assert values_in([cluster.members[new].client_url]) == VALUES
+
+
+@pytest.mark.extended
+def test_damaged_member_that_the_cluster_needs_is_not_given_up():
+    with start_cluster() as cluster:
+        fill(cluster.members)
+        cluster.stop(2)
+        cluster.wait_leader(other_than=2)
+        damage(cluster.members[0], 20)
+        doctor = kvorum("doctor", at(cluster)).stdout
+        assert ("Do not stop it" in doctor, "Stop it" in doctor) == (True, False), doctor
+        damage(cluster.members[1], 30)
+        new = ("--name=m4", f"--peer-url=http://127.0.0.1:{free_port()}")
+        refused = kvorum("member", "replace", "m3", *new, at(cluster))
+        assert refused.returncode == REFUSED, refused.stderr
+
+
+@pytest.mark.extended
+def test_backup_that_finds_damage_goes_on_with_another_member(tmp_path):
+    with start_cluster() as cluster:
+        fill(cluster.members)
+        leader = cluster.members[cluster.wait_leader()]
+        for follower in (member for member in cluster.members if member is not leader):
+            wait_until(partial(follower.metric, "kvorum_db_last_scrub_timestamp_seconds"))
+            flip_after(database_of(follower), b"balance of 20")
+        backup = kvorum("backup", "--once", at(cluster), f"--store={tmp_path}")
+        assert backup.returncode == 0, backup.stderr
+        assert f"taking a backup from {leader.name}" in backup.stderr
 
 
 def test_only_voter_gives_no_damaged_backup_and_recovers_by_a_compaction(tmp_path):

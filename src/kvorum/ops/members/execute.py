@@ -154,7 +154,7 @@ class PlanExecutor:
         if isinstance(target, MemberView):
             await self._remove(target, step)
             return
-        await self._relieve_leaving_leader()
+        await self._relieve_unfit_leader()
         if step.action is Action.ADD:
             add = partial(self._client.cluster.member_add, target.peer_urls, learner=True)
             await self._change(add, step)
@@ -163,8 +163,8 @@ class PlanExecutor:
         else:
             await self._promote(target)
 
-    async def _relieve_leaving_leader(self) -> None:
-        """Transfer the leadership away from a member that is to be removed.
+    async def _relieve_unfit_leader(self) -> None:
+        """Transfer the leadership away from a member that is damaged or is to be removed.
 
         A new member gets its data from the leader, and wrong data may be the reason to replace one.
         """
@@ -172,7 +172,8 @@ class PlanExecutor:
         async def look() -> str | None:
             view = await fetch_cluster_status(self._client)
             leader = view.member(view.leader_id)
-            if leader is None or leader.id not in {*self._rolling.leaving, *self._rolling.outliers}:
+            unfit = {*self._rolling.leaving, *self._rolling.outliers}
+            if leader is None or not (leader.is_damaged or leader.id in unfit):
                 return None
             return None if await self._rolling.move_leader(view, leader) else "it still leads"
 

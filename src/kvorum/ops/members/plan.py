@@ -333,6 +333,11 @@ def _check_can_add(
 ) -> None:
     """Raise RefusedError if another member is unhealthy, or is still joining."""
     _check_quorum(view)
+    if not view.healthy:
+        raise RefusedError(
+            "every running voter has a damaged database, so none can send a snapshot",
+            "keep them running, and see `kvorum doctor`",
+        )
     settled = [
         member
         for member in view.members
