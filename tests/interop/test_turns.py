@@ -76,6 +76,10 @@ def test_turns_after_a_downgrade_and_an_upgrade(older: str, newer: str, size: in
         async with load.client() as client:
             await client.maintenance.downgrade_enable(older)
 
+    def have_snapshots_of_3_4() -> bool:
+        newest = (max(one.data_dir.glob("member/snap/*.snap")) for one in cluster.members)
+        return all(b'"3.4.0"' in path.read_bytes() for path in newest)
+
     with loaded_cluster([f"kvorum{newer}"] * size) as (cluster, load):
         with load:
             load.wait_rounds(10)
@@ -86,6 +90,7 @@ def test_turns_after_a_downgrade_and_an_upgrade(older: str, newer: str, size: in
         if older == "3.4":  # stock 3.4 knows no downgrade
             take_turn(cluster, load, "kvorum3.4")
             cluster.wait_version_everywhere(older)
+            wait_until(have_snapshots_of_3_4)  # a clean stop waits for them, but a kill does not
         take_turn(cluster, load, f"stock{older}")
         take_turn(cluster, load, f"kvorum{older}")
         wait_until(lambda: any(DOWNGRADED in member.log_text() for member in cluster.members))
