@@ -186,6 +186,7 @@ def test_rescue_keeps_the_sound_keys_and_the_writes_in_the_wal(tmp_path):
         done = kvorum(*words, "--skip-check=damage")
         assert done.returncode == FAILED, done.stderr
         assert "lost: the key '/app/20', whose newest revision 13 is damaged" in done.stderr
+        assert "a transaction there may take its other branch" in done.stderr
         member.data_dir = tmp_path / "new"
         member.start()
         member.wait_ready()

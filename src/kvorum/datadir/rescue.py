@@ -18,6 +18,7 @@ from pathlib import Path
 from typing import Final
 
 from kvorum.auth.store import ROOT
+from kvorum.datadir.stored_state import index_of
 from kvorum.errors import CorruptionError, DecodeError
 from kvorum.mvcc import saved_index
 from kvorum.mvcc.keyvalue import mod_field, summary_of
@@ -82,6 +83,12 @@ def rescue_database(damaged: Path, target: Path, last_index: int) -> list[str]:
         sources = [(bucket.name, partial(rows_of, bucket)) for bucket in BUCKETS]
         for _ in write_bolt(file, sources, stamp=stamp):
             pass
+    applied = index_of(meta.get(buckets.CONSISTENT_INDEX), damaged)
+    if losses and 0 < applied < last_index:
+        losses.append(
+            f"any write that depends on a lost row, among the {last_index - applied} entries that"
+            " only the WAL has: a transaction there may take its other branch"
+        )
     return losses
 
 
