@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from kvorum import errors
+from kvorum.client.calls.classify import is_transient
 from kvorum.errors import Code, StatusError, WireError, from_wire, status_of
 from tests.support.cases import for_each
 
@@ -30,6 +31,12 @@ def test_text_decides_the_class_if_the_code_is_unknown(kind: type[WireError]) ->
 def test_no_two_errors_have_the_same_status() -> None:
     statuses = [(kind.code, kind.text) for kind in LEAVES]
     assert len(statuses) == len(set(statuses))
+
+
+def test_applied_write_is_not_transient_for_a_client_that_does_not_know_its_text() -> None:
+    error = errors.AnswerTooLargeError.after(7)
+    assert not is_transient(StatusError(error.code, error.message))
+    assert from_wire(error.code, error.message).revision == 7
 
 
 def test_unknown_status_is_preserved() -> None:
