@@ -40,7 +40,7 @@ MAX_TXN_OPS_DEFAULT = 128
 WRITES, READS_AT_REVISION, NESTS, UNCHECKED = 1, 2, 4, 8
 """Bit flags that classify a transaction."""
 Lookup = Compare | RangeRequest | DeleteRangeRequest
-"""A read of a transaction: a compare, a range, or the deletion of a range with `prev_kv`."""
+"""A read of a transaction: a compare, a range, or a deletion with `prev_kv`."""
 NESTED_INLINE_BYTES_MAX = 4096
 """A larger transaction with nested ones is validated on a thread: see `check_txn`."""
 SINGLE_KEYS_MAX = 16
@@ -170,10 +170,12 @@ def _check_operations(
                 check_put(put)
                 if put.ignore_value:  # apply reads that value, as it does for a compare
                     lookups.append(Compare(key=put.key, target=_BY_VALUE))
+                if put.prev_kv:  # it returns what the key's deletion would
+                    lookups.append(DeleteRangeRequest(key=put.key, prev_kv=True))
             elif kind == "request_delete_range":
                 deletion = operation.request_delete_range
                 check_delete_range(deletion)
-                if deletion.prev_kv and deletion.range_end:
+                if deletion.prev_kv:
                     lookups.append(deletion)
             elif kind == "request_txn":
                 if not nested:

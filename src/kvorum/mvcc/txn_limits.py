@@ -149,6 +149,8 @@ def _response_sizes(store: Store, request: TxnRequest) -> Generator[int]:
             operations += yield from _branch(store, operation.request_txn, revision)
         elif deletion.prev_kv:
             read = RangeRequest(key=deletion.key, range_end=deletion.range_end)
+        elif operation.request_put.prev_kv:
+            read = RangeRequest(key=operation.request_put.key)
         store.work += 1 + len(deleted)
         if read is not None and read.revision > 0:
             is_known = store.compact_revision <= read.revision <= revision  # or apply rejects it

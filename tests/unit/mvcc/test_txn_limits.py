@@ -86,6 +86,8 @@ def test_write_is_rejected_only_if_the_branch_that_runs_returns_too_much(
         [read, delete],
         [txn_op(read), delete],
         [delete_op(b"k", b"l", prev_kv=True)],
+        [delete_op(b"k%d" % number, prev_kv=True) for number in range(10)],
+        [put_op(b"k%d" % number, prev_kv=True) for number in range(10)],
         [half, delete_op(b"k", b"k5"), range_op(b"k5", b"l")],
         [delete, range_op(b"k", b"l", revision=2)],
     ):
