@@ -14,7 +14,7 @@ from kvorum.client.history import KnownHistory
 from kvorum.client.pages import read_range
 from kvorum.client.resume_checks import ResumeChecks, Version
 from kvorum.client.watcher import Watcher
-from kvorum.errors import CompactedError, FutureRevisionError, WireError
+from kvorum.errors import CompactedError, DatabaseDamagedError, FutureRevisionError, WireError
 from kvorum.proto.kv_pb2 import Event, KeyValue
 from kvorum.proto.rpc_pb2 import RangeRequest, RangeResponse, WatchResponse
 
@@ -166,7 +166,9 @@ class ListWatch[VersionT: Version]:
                     await self.load(None)
                 break
             except WireError as error:
-                if not is_recoverable(error):
+                # Damage lasts until an operator acts, so the caller of a start must learn of it.
+                is_stuck = isinstance(error, DatabaseDamagedError) and not self.lists_count
+                if is_stuck or not is_recoverable(error):
                     raise
                 failure = error
         self._recovery = None

@@ -4,11 +4,11 @@ from __future__ import annotations
 
 from typing import Final
 
-from kvorum.errors import Code, StatusError
+from kvorum.errors import Code, DatabaseDamagedError, StatusError
 from kvorum.proto.rpc_pb2 import AlarmType
 
 DISK_STALLED: Final = "etcdserver: disk is stalled"
-DATABASE_DAMAGED: Final = "etcdserver: this member's database is damaged"
+DATABASE_DAMAGED: Final = DatabaseDamagedError.text
 """Among the errors in a Kvorum member's Status, beside its alarms."""
 QUOTA_BYTES_DEFAULT: Final = 2 << 30
 """The quota of a member without --quota-backend-bytes."""

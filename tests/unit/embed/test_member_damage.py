@@ -10,10 +10,10 @@ from contextlib import asynccontextmanager
 import pytest
 
 from kvorum import clock
-from kvorum.client import Client
+from kvorum.client import Client, PrefixCache
 from kvorum.datadir.amend import bump_revision_to
 from kvorum.embed import Member
-from kvorum.errors import CorruptionError, StatusError
+from kvorum.errors import CorruptionError, DatabaseDamagedError, StatusError
 from kvorum.proto.alarms import DATABASE_DAMAGED
 from kvorum.proto.rpc_pb2 import (
     NOSPACE,
@@ -135,6 +135,15 @@ async def test_read_of_damage_fails_and_an_only_voter_serves_the_rest(tmp_path, 
         assert (await client.kv.get(SOUND)).kvs[0].value == value_of(SOUND)
         await client.kv.put(b"later", b"")
         assert await is_ok(member, "/readyz")
+
+
+async def test_client_with_one_endpoint_names_the_damage(tmp_path):
+    async with filled(tmp_path) as (member, client):
+        damage(member)
+        with pytest.raises(DatabaseDamagedError):
+            await client.kv.get(DAMAGED)
+        with pytest.raises(DatabaseDamagedError):
+            await PrefixCache(client, b"k").start()
 
 
 async def test_each_caller_of_a_shared_hash_fails(tmp_path):
