@@ -127,6 +127,8 @@ class Durability:
         self._kernel, self._history = sim.kernel, sim.disks.history
         self._rng = sim.kernel.rng(f"{machine}/recovery")
         self._step = ""
+        self._recorded: Position = 0, 0
+        """A snapshot whose file a lying disk has taken, and that the member has started from."""
         self._member_id = 0
         self._options: Any = None
         self._indexes: dict[Inode, int] = {}
@@ -138,9 +140,12 @@ class Durability:
 
     def start(self, member_id: int) -> Callable[[], Stored]:
         """Check the disk of a member that has opened its files. Returns the reader of its state."""
+        has_lied = self.undamaged is not None
         self._member_id, self.undamaged, wal = member_id, None, self.wal
         listing = self._disk.listings(WAL)[0]
         wal.advance(listing)
+        if has_lied and self._why_unstartable(listing, self._disk.listings(SNAP)[0]):
+            self._recorded = max(place for place in wal.snapshots if place[0] <= wal.commit)
         segment = segments_of(listing).get(wal.sequence)
         if segment is None:
             self._fail("WAL replay", "starts with no durable WAL")
@@ -243,6 +248,8 @@ class Durability:
     def _why_unstartable(self, listing: Listing, snaps: Listing) -> str | None:
         wal, segments = self.wal, segments_of(listing)
         start = self._newest_snapshot(snaps)
+        if self._recorded in wal.snapshots:
+            start = max(start, self._recorded)
         if start < wal.base:
             return f"lacks the leader's snapshot {wal.base}"
         if wal.sequence + 1 in segments:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+from dataclasses import replace
 
 import pytest
 
@@ -52,6 +53,12 @@ async def test_record_in_the_wal_is_enough_from_3_6_on(tmp_path, lose):
     async with Member(config) as member:
         assert len(member.server.state.store.index.live) == 13
         await put(member.server, b"later")
+
+
+async def test_file_that_stock_3_6_needs_is_written_again(tmp_path):
+    config = await without_snapshots(tmp_path, "3.6", os.unlink)
+    async with Member(replace(config, snapshot_count=10_000)):
+        await async_wait_until(SnapshotFiles(config.snap_path).indexes)
 
 
 async def test_older_directory_is_refused(tmp_path):

@@ -70,7 +70,8 @@ class SnapshotTrigger:
         self._compact_index = 0
         """How far the newest snapshot allows the log to be compacted."""
         self._trims = options.version >= TRIMMED_SINCE and options.snapshot_count > TRIM_ENTRIES
-        self._is_requested = False
+        # After a start from the WAL's record alone, stock 3.6 needs a file again.
+        self._is_requested = self._index not in {0, *self._files.indexes()}
         self._leaves_log = False
         self._is_taking_requested = False
         """Whether the snapshot that is sealed or being written was requested."""
