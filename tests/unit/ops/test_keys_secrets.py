@@ -43,7 +43,7 @@ def test_secret_of_any_shape_shows_its_content_only_on_request() -> None:
         kv, document = KeyValue(key=b"/elsewhere", value=value), decode(value)
         for text in (
             json.dumps(to_serializable(document, secrets=False)),
-            str(list(flatten(document))),
+            str(flatten(document)),
             Value(kv, reveal=False).render("kubernetes"),
         ):
             assert "shown" in text

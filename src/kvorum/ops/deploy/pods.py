@@ -9,6 +9,7 @@ from dataclasses import dataclass
 from kvorum.errors import ConfigError
 from kvorum.ops.command_line import flags_of
 from kvorum.ops.deploy.paths import flag_paths, has_remote_store
+from kvorum.ops.exact_json import Number
 
 KUBEADM_PKI = "/etc/kubernetes/pki/etcd"
 NAMESPACE = "kube-system"
@@ -43,9 +44,15 @@ def as_yaml(document: Document, *, allow_unicode: bool = False) -> str:
             style = "|" if "\n" in data else "'" if _NO_STRING_IN_GO.fullmatch(data) else None
             if re.search("[\x85\u2028\u2029]", data):  # unescaped, YAML takes them for line breaks
                 style = '"'
-            return self.represent_scalar("tag:yaml.org,2002:str", data, style)
+            return self.represent_scalar("tag:yaml.org,2002:str", str(data), style)
 
+        def represent_number(self, data: Number) -> yaml.ScalarNode:
+            tag = self.resolve(yaml.ScalarNode, data.text, (True, False))
+            return self.represent_scalar(tag, data.text)
+
+    Dumper.add_multi_representer(str, Dumper.represent_str)
     Dumper.add_representer(str, Dumper.represent_str)
+    Dumper.add_representer(Number, Dumper.represent_number)
     return str(
         yaml.dump(
             document, Dumper=Dumper, sort_keys=False, width=1_000, allow_unicode=allow_unicode

@@ -7,12 +7,12 @@ from __future__ import annotations
 
 import base64
 import copy
-import json
 import re
 from collections.abc import Iterator
 from dataclasses import dataclass
 from typing import Any, Final
 
+from kvorum.ops.exact_json import as_dict, read_json
 from kvorum.ops.keys.kubernetes_schema import (
     MAGIC,
     UNKNOWN,
@@ -131,7 +131,7 @@ def decode(value: bytes, key: bytes = b"") -> dict[str, Any]:
 
 def _parse(value: bytes) -> dict[str, Any] | None:
     try:
-        document = decode_object(value) if value.startswith(MAGIC) else json.loads(value)
+        document = decode_object(value) if value.startswith(MAGIC) else read_json(value)
     except ValueError, RecursionError:
         return None
     return (
@@ -157,7 +157,7 @@ def _without_secrets(document: dict[str, Any], default_kind: str) -> dict[str, A
     for name in document.keys() - _SHOWN_OF_SECRET:
         document[name] = _hide_values(document[name])
     if isinstance(metadata, dict):
-        for name in metadata.keys() & {"annotations", UNKNOWN}:
+        for name in [one for one in metadata if str(one) in {"annotations", UNKNOWN}]:
             metadata[name] = _hide_values(metadata[name])
     return document
 
@@ -225,7 +225,7 @@ def remove_deletion_mark(document: dict[str, Any]) -> None:
 
 def manifest_of(document: dict[str, Any]) -> dict[str, Any]:
     """Return an object without what the API server sets itself, and rejects in a new object."""
-    manifest: dict[str, Any] = json.loads(to_json(document))
+    manifest: dict[str, Any] = read_json(to_json(document))
     remove_deletion_mark(manifest)
     metadata, spec = manifest["metadata"], manifest.get("spec")
     _drop(manifest, "status")
@@ -289,14 +289,18 @@ def _drop(mapping: Any, *names: str) -> None:
 # Output.
 
 
-def flatten(document: Any, path: str = "") -> Iterator[tuple[str, Any]]:
-    """Yield every leaf with its path, such as `metadata.labels.app` or `spec.ports[0].port`."""
+def flatten(document: Any) -> dict[str, Any]:
+    """Return every leaf by its path, such as `metadata.labels.app` or `spec.ports[0].port`."""
+    return as_dict(_leaves(document, ""))
+
+
+def _leaves(document: Any, path: str) -> Iterator[tuple[str, Any]]:
     if isinstance(document, dict) and document:
         for name, child in document.items():
-            yield from flatten(child, f"{path}.{name}" if path else str(name))
+            yield from _leaves(child, f"{path}.{name}" if path else str(name))
     elif isinstance(document, list) and document:
         for number, one in enumerate(document):
-            yield from flatten(one, f"{path}[{number}]")
+            yield from _leaves(one, f"{path}[{number}]")
     else:
         yield path, document
 

@@ -22,6 +22,7 @@ from google.protobuf.empty_pb2 import Empty
 from google.protobuf.message import DecodeError
 from google.protobuf.unknown_fields import UnknownFieldSet
 
+from kvorum.ops.exact_json import read_json, write_json
 from kvorum.proto.wire import to_signed
 
 PATH: Final = Path(__file__).with_suffix(".json")
@@ -57,7 +58,7 @@ def decode_object(value: bytes) -> dict[str, Any]:
 
 def to_json(document: dict[str, Any]) -> bytes:
     """Encode an object as JSON, with bytes in Base64."""
-    return json.dumps(document, default=lambda data: base64.b64encode(data).decode()).encode()
+    return write_json(document, default=lambda data: base64.b64encode(data).decode()).encode()
 
 
 @cache
@@ -129,7 +130,7 @@ def _int_or_string(fields: dict[int, Any]) -> Any:
 
 def _embedded(fields: dict[int, Any]) -> Any:
     raw = _value("bytes", fields.get(1, b""))
-    return decode_object(raw) if raw.startswith(MAGIC) else json.loads(raw or b"null")
+    return decode_object(raw) if raw.startswith(MAGIC) else read_json(raw or b"null")
 
 
 SPECIAL_TYPES: Final[dict[str, Callable[[dict[int, Any]], Any]]] = {

@@ -15,6 +15,7 @@ from kvorum.errors import ConfigError
 from kvorum.ops.backup.catalog.layout import format_time
 from kvorum.ops.deploy.pods import as_yaml
 from kvorum.ops.errors import OperationError
+from kvorum.ops.exact_json import write_json
 from kvorum.ops.keys.history import KeyHistory
 from kvorum.ops.keys.kubernetes import (
     Hidden,
@@ -132,10 +133,10 @@ class ObjectFormatter:
             str(writer.get("manager")) for writer in new_writers if writer not in old_writers
         }:
             yield f"    written by {_one_line(', '.join(sorted(writers)))}"
-        old, new = (dict(flatten(document)) if document else {} for document in documents)
+        old, new = (flatten(document) if document else {} for document in documents)
         for path in {**old, **new}:
             one, other = old.get(path), new.get(path)
-            if one == other and (path in old) == (path in new):
+            if one == other and type(one) is type(other) and (path in old) == (path in new):
                 continue
             texts = self._text(one), self._text(other)
             lines = diff_lines(*texts) if path in old and path in new else []
@@ -150,7 +151,7 @@ class ObjectFormatter:
     def _text(self, value: Any) -> str:
         if isinstance(value, Hidden):
             return str(value.value) if self._secrets else repr(value)
-        return value if isinstance(value, str) else json.dumps(value)
+        return value if isinstance(value, str) else write_json(value)
 
 
 def _pop_managed_fields(document: dict[str, Any]) -> list[dict[str, Any]]:
