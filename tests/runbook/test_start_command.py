@@ -1,10 +1,12 @@
 """The start command that `kvorum member add` prints."""
 
+import json
 import re
 
 from kvorum.client import Client
 from tests.support.background import background_runs, start_with_printed_flags
 from tests.support.cluster import start_cluster
+from tests.support.ops_cli import kvorum
 from tests.support.servers import free_port
 
 
@@ -38,3 +40,23 @@ async def test_new_member_accepts_the_clusters_jwts_and_other_flags_are_named(tm
         assert f"Its machine needs {key}." in run.text
         assert re.search(r"not copied.* --max-wals", run.text)
         assert "force-new-cluster" not in run.text
+
+
+async def test_new_member_audits_who_deletes_a_prefix(tmp_path):
+    flags = [f"--audit-log={tmp_path}/m1.log"]
+    with start_cluster(["kvorum"], flags=flags) as cluster, background_runs(tmp_path) as begin:
+        client_url = f"http://127.0.0.1:{free_port()}"
+        urls = f"--peer-url=http://127.0.0.1:{free_port()}", f"--client-url={client_url}"
+        run = begin("member", "add", "m2", *urls, f"--endpoints={cluster.endpoints[0]}")
+        start_with_printed_flags(cluster, "kvorum", run.command_of("m2"))
+        run.wait_done()
+        assert f"mkdir -p -- {tmp_path}\n" in run.text
+        async with Client([client_url]) as client:
+            await client.kv.put(b"/config/app", b"")
+            await client.kv.delete(b"/config/", b"/config0")
+        history = kvorum("keys", "history", "/config/app", f"--endpoints={client_url}").stdout
+        assert re.search(r"(?m)^\D*3\b.*deleted", history), history
+        cluster.stop(1)
+    lines = (tmp_path / "m2.log").read_text().splitlines()
+    [line] = [one for one in lines if '"revision":3,' in one and '"delete"' in one]
+    assert json.loads(line)["keys"] == [{"delete": "/config/", "range_end": "/config0"}]

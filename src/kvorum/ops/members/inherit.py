@@ -10,9 +10,10 @@ from pathlib import Path
 from typing import Final
 from urllib.parse import urlsplit
 
+from kvorum.cluster.urls import join_host_port
 from kvorum.ops.cluster_status import MemberView
 from kvorum.ops.command_line import flags_of, is_kvorum
-from kvorum.ops.deploy.member import PEER_RULES
+from kvorum.ops.deploy.member import PEER_RULES, listen_urls
 from kvorum.ops.members.access import RESTRICTIONS
 from kvorum.ops.members.plan import NewMember
 
@@ -41,6 +42,9 @@ SHARED_FLAGS: Final[Sequence[str]] = (
 )
 """Flags that should be equal on all members. Any other may be unsafe to copy, and is only named."""
 SHARED_SWITCHES: Final[Sequence[str]] = ("enable-grpc-gateway", "pre-vote", "strict-reconfig-check")
+METRICS_URLS: Final = "listen-metrics-urls"
+_AUDIT: Final = ("audit-log", "audit-log-reads", "audit-log-prefixes")
+_EVERY_MACHINE: Final = ("127.0.0.1", "::1", "localhost", "0.0.0.0", "::")
 _WHITELIST: Final = "host-whitelist"
 _URL_HOST: Final = re.compile(r"https?://(\[.+\]|[^:/]+)")
 _FLAG_NAME: Final = re.compile(r"[a-z][a-z0-9-]{3,}")
@@ -107,6 +111,44 @@ def _shared_flags(args: Sequence[str]) -> dict[str, str]:
     flags = flags_of(args)
     switches = {name: flags[name] or "true" for name in SHARED_SWITCHES if name in flags}
     return {name: flags[name] for name in SHARED_FLAGS if name in flags} | switches
+
+
+def inherit_monitoring(
+    running: Iterable[tuple[MemberView, Sequence[str]]], new: NewMember, *, of_kvorum: bool
+) -> dict[str, str]:
+    """Return the metrics URLs and the audit log that the members have, each under its own name."""
+    members = [(member, flags_of(args)) for member, args in running if args]
+    hosts = {urlsplit(url).hostname for member, _ in members for url in member.peer_urls}
+    # On a machine that has a member already, the port is taken.
+    names = [] if urlsplit(new.peer_urls[0]).hostname in hosts else [METRICS_URLS]
+    inherited = {}
+    for name in (*names, *_AUDIT) if of_kvorum else names:
+        values = {flags.get(name) or "" for _, flags in members}
+        if name == METRICS_URLS:
+            values = {_readdress(value, new) for value in values}
+        elif name == _AUDIT[0] and not len(values) == 1 < len(members):
+            values = {_rename(flags.get(name) or "", one, new) for one, flags in members}
+        if len(values) == 1 and (value := values.pop()):
+            inherited[name] = value
+    if _AUDIT[0] not in inherited:  # its filters would have no effect
+        return {name: value for name, value in inherited.items() if name not in _AUDIT}
+    return inherited
+
+
+def _readdress(urls: str, new: NewMember) -> str:
+    """Replace a member's own addresses in its listen URLs. Loopback and wildcards stay."""
+    host = urlsplit((*new.client_urls, *new.peer_urls)[0]).hostname or ""
+    moved = []
+    for url in filter(None, urls.split(",")):
+        parts = urlsplit(url)
+        if parts.hostname not in _EVERY_MACHINE and parts.scheme in {"http", "https"}:
+            moved.append(listen_urls([f"{parts.scheme}://{join_host_port(host, parts.port or 0)}"]))
+        else:
+            moved.append(url)
+    if any("//0.0.0.0:" in url for url in moved):  # which has the port on loopback too
+        ports = {url.rpartition(":")[2] for url in moved if "//0.0.0.0:" in url}
+        moved = [url for url in moved if "//0.0.0.0:" in url or url.rpartition(":")[2] not in ports]
+    return ",".join(dict.fromkeys(moved))
 
 
 def inherit_tls(

@@ -12,7 +12,13 @@ import yaml
 
 from kvorum.ops.cluster_status import MemberView
 from kvorum.ops.deploy.member import MemberSpec, default_client_url
-from kvorum.ops.members.inherit import find_program, inherit_tls, inherit_whitelist, inherited_flags
+from kvorum.ops.members.inherit import (
+    find_program,
+    inherit_monitoring,
+    inherit_tls,
+    inherit_whitelist,
+    inherited_flags,
+)
 from kvorum.ops.members.plan import NewMember
 from tests.support.programs import run_program
 
@@ -141,3 +147,36 @@ def test_new_member_inherits_the_program_and_the_tls_flags_with_its_own_files(co
     lines = [line.split(), ["/usr/bin/etcd"]]
     assert find_program(lines, of_kvorum=True) == "/opt/kvorum/bin/etcd"
     assert find_program(lines, of_kvorum=False) == "/usr/bin/etcd"
+
+
+@pytest.mark.parametrize(
+    ("host", "theirs", "expected"),
+    [
+        ("10.0.0.9", "http://10.0.0.{}:2381", "http://10.0.0.9:2381"),
+        ("10.0.0.9", "http://127.0.0.1:2381", "http://127.0.0.1:2381"),
+        ("[fd00::9]", "https://10.0.0.{}:2381", "https://[fd00::9]:2381"),
+        ("m9.example", "http://127.0.0.1:2381,http://10.0.0.{}:2381", "http://0.0.0.0:2381"),
+        ("10.0.0.9", "http://127.0.0.1:238{}", None),
+        ("10.0.0.1", "http://0.0.0.0:2381", None),
+    ],
+)
+def test_new_member_gets_its_own_metrics_url_and_audit_log(host, theirs, expected) -> None:
+    running = [
+        (
+            MemberView(n, f"m{n}", (f"http://10.0.0.{n}:2380",), (), is_learner=False),
+            ["etcd", f"--listen-metrics-urls={theirs.format(n)}", f"--audit-log=/logs/m{n}.log"],
+        )
+        for n in (1, 2)
+    ]
+    new = NewMember("m9", (f"http://{host}:2380",), ())
+    flags = inherit_monitoring(running, new, of_kvorum=True)
+    assert (flags.get("listen-metrics-urls"), flags["audit-log"]) == (expected, "/logs/m9.log")
+    assert "audit-log" not in inherit_monitoring(running, new, of_kvorum=False)
+
+
+def test_every_form_creates_the_directory_of_the_audit_log() -> None:
+    urls = ("http://10.0.0.9:2380",)
+    spec = MemberSpec("m9", urls, urls, "", extra_flags=("--audit-log=/var/log/a b/audit.log",))
+    assert spec.text("command").startswith("mkdir -p -- '/var/log/a b'\netcd ")
+    assert '"/var/log/a b" \\\n    etcd\n' in spec.text("systemd").partition("ExecStartPre=+")[2]
+    assert "path: /var/log/a b\n      type: DirectoryOrCreate" in spec.text("pod")
