@@ -197,5 +197,5 @@ def test_keys_busy_finds_hot_key(server: Server, calls: Calls) -> None:
         working.result()
     (key,) = told["keys"]
     assert (key["name"], told["prefixes"][0]["name"]) == ("/busy/key", "/busy/")
-    assert key["writes"] > 1
+    assert 1 < key["writes"] < key["bytes"]
     assert bool(key["reads"]) is bool(told["clients"]) is not told["writes_only"]

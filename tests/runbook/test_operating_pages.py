@@ -12,6 +12,7 @@ import pytest
 import yaml
 
 from kvorum.cli.kvorum.commands.console import LISTEN
+from kvorum.proto.rpc_pb2 import DeleteRangeRequest
 from tests.support.calls import Calls
 from tests.support.certificates import Certificates
 from tests.support.cluster import Cluster
@@ -83,6 +84,17 @@ def test_keys_and_troubleshooting_pages_and_readme(operator: Operator, shell_pat
     operator.run(code=1)
     operator.open("troubleshooting.md", "Corrupt files")
     operator.run(on="m3")
+
+
+def test_troubleshooting_page_finds_who_deleted_a_key(operator: Operator) -> None:
+    log = operator.home / "audit.log"
+    operator.start_cluster(size=1, flags=[f"--audit-log={log}"])
+    operator.put("/config/app", "first")
+    with Calls(operator.cluster.targets[0]) as calls:
+        calls.delete_call(DeleteRangeRequest(key=b"/config/", range_end=b"/config0"), timeout=60)
+    wait_until(lambda: "DeleteRange" in log.read_text(), "the deletion is logged")
+    operator.open("troubleshooting.md", "Who deleted a key")
+    operator.run_rest()
 
 
 def test_proxies_page(operator: Operator) -> None:

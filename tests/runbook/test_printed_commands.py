@@ -50,6 +50,7 @@ IN_THEIR_SITUATION = {
     "kvorum recover-quorum",
     "kvorum recover-quorum --data-dir=DIR",
     "kvorum recover-quorum --data-dir=DIR --dry-run",
+    "kvorum restore --from-data-dir",
     "kvorum upgrade run --local --image=IMAGE",  # test_pod_images.py
 }
 """Advice that needs more than one healthy member, and has its own test."""
@@ -166,7 +167,8 @@ def test_doctors_advice_ends_nospace() -> None:
         Calls(server.target) as calls,
     ):
         fill(server)
-        top, defrag = cures(server.target, "alarms")
+        defrag, top = cures(server.target, "alarms")
+        assert "Delete keys" in run(defrag, server.target, FAILED)  # the live data is too large
         assert "big/" in run(top, server.target)
         calls.delete_call(DeleteRangeRequest(key=b"big/", range_end=b"big0"), timeout=DEADLINE_S)
         run(defrag, server.target)

@@ -18,14 +18,16 @@ class BusiestRequest(_message.Message):
     def __init__(self, milliseconds: _Optional[int] = ..., prefix: _Optional[bytes] = ..., limit: _Optional[int] = ...) -> None: ...
 
 class Busy(_message.Message):
-    __slots__ = ("name", "reads", "writes")
+    __slots__ = ("name", "reads", "writes", "size_bytes")
     NAME_FIELD_NUMBER: _ClassVar[int]
     READS_FIELD_NUMBER: _ClassVar[int]
     WRITES_FIELD_NUMBER: _ClassVar[int]
+    SIZE_BYTES_FIELD_NUMBER: _ClassVar[int]
     name: bytes
     reads: int
     writes: int
-    def __init__(self, name: _Optional[bytes] = ..., reads: _Optional[int] = ..., writes: _Optional[int] = ...) -> None: ...
+    size_bytes: int
+    def __init__(self, name: _Optional[bytes] = ..., reads: _Optional[int] = ..., writes: _Optional[int] = ..., size_bytes: _Optional[int] = ...) -> None: ...
 
 class BusiestResponse(_message.Message):
     __slots__ = ("calls", "keys", "folders", "clients")

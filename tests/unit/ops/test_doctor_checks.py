@@ -11,6 +11,7 @@ import pytest
 from kvorum.clock import unix_ms
 from kvorum.ops.cluster_status import ClusterView, MemberView
 from kvorum.ops.doctor.checks import run_checks
+from kvorum.ops.doctor.event_loop import CPU, STALLS, judge_event_loop
 from kvorum.ops.doctor.evidence import Evidence
 from kvorum.ops.doctor.findings import Check, Severity, overall_verdict
 from kvorum.ops.http_probes import HttpProbe, parse_metrics, quantile_s
@@ -207,3 +208,16 @@ def test_command_lines_show_different_tokens_if_none_could_be_tried() -> None:
     assert judge(jwt, "--name=m --auth-token=jwt,priv-key=b") == []
     assert judge(jwt, "--config-file=etcd.yaml") == judge(jwt, "") == []
     assert judge("--name=m --auth-token=simple", "--name=m") == []
+
+
+@pytest.mark.parametrize(
+    ("cpu_s", "stalled_s", "value"),
+    [(1.3, 0.3, None), (1.9, 0, "95% of a core"), (0.1, 1.58, "stalled 79%"), (-50, -9, None)],
+)
+def test_saturated_or_stalled_event_loop_is_a_warning(cpu_s, stalled_s, value) -> None:
+    stalls = f'{STALLS}{{by="unseen"}}'
+    before, after = {CPU: 50, stalls: 9}, {CPU: 50 + cpu_s, stalls: 9 + stalled_s}
+    finding = judge_event_loop("m1", (0, before), (2, after))
+    assert (finding and finding.value) == value
+    judged = replace(evidence(member(1)), event_loops=[finding] if finding else [])
+    assert [one for one, _ in found(judged, "load")] == [Severity.WARNING] * bool(value)

@@ -286,13 +286,18 @@ def _leader_changes(evidence: Evidence) -> Findings:
             yield Finding(OK, Check.LEADER_CHANGES, member.label, value, text)
 
 
+def _event_loops(evidence: Evidence) -> Findings:
+    yield from evidence.event_loops
+
+
 def _hot_keys(evidence: Evidence) -> Findings:
     busiest, seconds = evidence.busiest, evidence.busy_s
     if isinstance(busiest, str):
         yield Finding(NOTE, Check.HOT_KEYS, CLUSTER, "not checked", f"not sampled: {busiest}")
         return
     unit = "writes/s" if busiest.writes_only else "requests/s"
-    rates = {key.name: (key.reads + key.writes) / seconds for key in busiest.keys[:HOT_SHOWN_MAX]}
+    keys = sorted(busiest.keys, key=lambda key: -key.reads - key.writes)[:HOT_SHOWN_MAX]
+    rates = {key.name: (key.reads + key.writes) / seconds for key in keys}
     hot = {key: rate for key, rate in rates.items() if rate >= HOT_PER_S}
     for key, rate in hot.items():
         value = f"{rate:.0f} {unit}"
@@ -387,6 +392,7 @@ CHECKS: tuple[Callable[[Evidence], Findings], ...] = (
     _disks,
     _network,
     _leader_changes,
+    _event_loops,
     _hot_keys,
     _slow_watchers,
     _clocks,

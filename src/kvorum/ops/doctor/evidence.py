@@ -13,13 +13,14 @@ from time import monotonic
 from kvorum.client import Client, TlsOptions, describe
 from kvorum.errors import KvorumError, WireError
 from kvorum.ops.cluster_status import ClusterView, MemberView, fetch_cluster_status
+from kvorum.ops.doctor.event_loop import check_event_loop
 from kvorum.ops.doctor.findings import Finding
 from kvorum.ops.doctor.member_tls import check_member_tls
 from kvorum.ops.doctor.peer_access import check_peer_access
 from kvorum.ops.doctor.peer_urls import check_peer_urls
 from kvorum.ops.doctor.tokens import probe_token
 from kvorum.ops.errors import RefusedError
-from kvorum.ops.http_probes import HttpProbe, presented_certificate, probe_member
+from kvorum.ops.http_probes import HttpProbe, fetch, presented_certificate, probe_member
 from kvorum.ops.keys.busy import Busiest, find_busiest
 from kvorum.ops.member_reads import read_revision
 from kvorum.ops.unpatched_members import Unpatched, exposed, find_leaking, find_unpatched
@@ -60,6 +61,7 @@ class Evidence:
     """The labels of the members that run with `force-new-cluster`."""
     peer_access: list[Finding] = field(default_factory=list)
     member_tls: list[Finding] = field(default_factory=list)
+    event_loops: list[Finding] = field(default_factory=list)
 
 
 async def collect_evidence(
@@ -100,6 +102,16 @@ async def collect_evidence(
     }
     settings = {member.id: _settings(view, member, probes[member.id]) for member in reached}
     unpatched = [*await find_unpatched(client, view, probes), *find_leaking(view, probes)]
+    get = partial(fetch, verify=verify)
+    loops = asyncio.gather(  # before the comparison, which is a load of our own
+        *(
+            check_event_loop(one.label, partial(get, one.endpoint, "/metrics", tls))
+            for one in reached
+            if "kvorum_server_compiled" in probes[one.id].values
+        )
+    )
+    busiest = await _busiest(client, view, busy_s) if busy_s else NOT_REQUESTED
+    event_loops = list(filter(None, await loops))
     return Evidence(
         view=view,
         probes=probes,
@@ -108,7 +120,8 @@ async def collect_evidence(
         comparison=await compare_members(client, view, view.healthy, hash_s_max)
         if hashes
         else None,
-        busiest=await _busiest(client, view, busy_s) if busy_s else NOT_REQUESTED,
+        busiest=busiest,
+        event_loops=event_loops,
         busy_s=busy_s,
         peer_certificates=certificates,
         unpatched=await exposed(client, view, unpatched),

@@ -15,8 +15,10 @@ from kvorum.client import Client
 from kvorum.errors import Code, WireError, status_of
 from kvorum.ops.cluster_status import fetch_cluster_status, member_client
 from kvorum.ops.errors import RefusedError
+from kvorum.ops.keys.names import format_key
 from kvorum.proto.insight_pb2 import BusiestResponse, Busy
 from kvorum.proto.ranges import prefix_range
+from kvorum.rules.load import load_of
 
 NAMES_PER_MEMBER = 1_000
 """Requested per member: enough to include what is hot only in the sum over all members."""
@@ -30,11 +32,17 @@ class RequestCounts:
     name: bytes
     reads: int
     writes: int
+    size_bytes: int
+    """Of the requests and their responses."""
+
+    def to_json(self) -> dict[str, str | int]:
+        counts = {"reads": self.reads, "writes": self.writes, "bytes": self.size_bytes}
+        return {"name": format_key(self.name), **counts}
 
 
 @dataclass(frozen=True, slots=True)
 class Busiest:
-    """Estimated request counts, the highest first."""
+    """Estimated request counts, the highest load first."""
 
     keys: tuple[RequestCounts, ...]
     prefixes: tuple[RequestCounts, ...]
@@ -79,7 +87,7 @@ async def find_busiest(client: Client, prefix: bytes, seconds: float) -> Busiest
 
 async def _watch_writes(client: Client, prefix: bytes, seconds: float) -> Busiest:
     """Count writes with a watch."""
-    counts: defaultdict[bytes, int] = defaultdict(int)
+    counts: defaultdict[bytes, list[int]] = defaultdict(lambda: [0, 0])
     async with client.watch(*prefix_range(prefix)) as watcher:
         await watcher.wait_created()
         try:
@@ -87,20 +95,27 @@ async def _watch_writes(client: Client, prefix: bytes, seconds: float) -> Busies
                 async for response in watcher:
                     for event in response.events:
                         if event.kv.key in counts or len(counts) < NAMES_MAX:
-                            counts[event.kv.key] += 1
+                            counts[event.kv.key][0] += 1
+                            counts[event.kv.key][1] += len(event.kv.key) + len(event.kv.value)
         except TimeoutError:
             pass
-    keys = [Busy(name=key, writes=count) for key, count in counts.items()]
-    prefixes = [Busy(name=key.name[: key.name.rfind(b"/") + 1], writes=key.writes) for key in keys]
+    keys = [Busy(name=key, writes=n, size_bytes=size) for key, (n, size) in counts.items()]
+    prefixes = [
+        Busy(
+            name=key.name[: key.name.rfind(b"/") + 1], writes=key.writes, size_bytes=key.size_bytes
+        )
+        for key in keys
+    ]
     return Busiest(_merge_counts([keys]), _merge_counts([prefixes]), (), writes_only=True)
 
 
 def _merge_counts(results: Iterable[Sequence[Busy]]) -> tuple[RequestCounts, ...]:
-    sums: defaultdict[bytes, list[int]] = defaultdict(lambda: [0, 0])
+    sums: defaultdict[bytes, list[int]] = defaultdict(lambda: [0, 0, 0])
     for result in results:
         for busy in result:
             counts = sums[busy.name]
             counts[0] += busy.reads
             counts[1] += busy.writes
-    merged = [RequestCounts(name, reads, writes) for name, (reads, writes) in sums.items()]
-    return tuple(sorted(merged, key=lambda one: (-one.reads - one.writes, one.name)))
+            counts[2] += busy.size_bytes
+    ranked = sorted(sums.items(), key=lambda item: (-load_of(*item[1]), item[0]))
+    return tuple(RequestCounts(name, *counts) for name, counts in ranked)

@@ -14,6 +14,7 @@ from typing import Final
 from kvorum.proto.insight_pb2 import BusiestResponse, Busy
 from kvorum.rpc.metrics.calls import Client, EndedCall
 from kvorum.rpc.metrics.requests import INSPECTED_PARTS_MAX, Touch, touched
+from kvorum.rules.load import load_of
 
 SAMPLING_STEP: Final = 2_000
 """After this many calls one in two is sampled, after twice as many one in three."""
@@ -22,19 +23,22 @@ NAMES_MAX: Final = 20_000
 
 
 class Counts(dict[bytes, list[int]]):
-    """Reads and writes by name."""
+    """Reads, writes and bytes by name."""
 
-    def add(self, name: bytes, weight: int, *, is_write: bool) -> None:
+    def add(self, name: bytes, weight: int, size_bytes: int, *, is_write: bool) -> None:
         counts = self.get(name)
         if counts is None:
             if len(self) >= NAMES_MAX:
                 return
-            counts = self[name] = [0, 0]
+            counts = self[name] = [0, 0, 0]
         counts[is_write] += weight
+        counts[2] += weight * size_bytes
 
     def busiest(self, limit: int) -> list[Busy]:
-        ranked = sorted(self.items(), key=lambda item: (-sum(item[1]), item[0]))
-        return [Busy(name=name, reads=n[0], writes=n[1]) for name, n in ranked[:limit]]
+        ranked = sorted(self.items(), key=lambda item: (-load_of(*item[1]), item[0]))
+        return [
+            Busy(name=name, reads=n[0], writes=n[1], size_bytes=n[2]) for name, n in ranked[:limit]
+        ]
 
 
 class Busiest:
@@ -54,17 +58,20 @@ class Busiest:
             return
         looked_at = touched(call.request(), INSPECTED_PARTS_MAX)
         touches = [touch for touch in looked_at if touch.overlaps(self._prefix)]
+        size_bytes = len(call.message) + (0 if call.response is None else len(call.response))
         for touch in touches:
-            self._count(touch, weight)
+            self._count(touch, weight, size_bytes // len(touches))
         if touches:
             is_write = any(touch.is_write for touch in touches)
-            self._clients.add(self._name(call.client), weight, is_write=is_write)
+            self._clients.add(self._name(call.client), weight, size_bytes, is_write=is_write)
 
-    def _count(self, touch: Touch, weight: int) -> None:
+    def _count(self, touch: Touch, weight: int, size_bytes: int) -> None:
         is_write = touch.is_write
-        self._prefixes.add(touch.key[: touch.key.rfind(b"/") + 1], weight, is_write=is_write)
+        self._prefixes.add(
+            touch.key[: touch.key.rfind(b"/") + 1], weight, size_bytes, is_write=is_write
+        )
         if not touch.range_end:
-            self._keys.add(touch.key, weight, is_write=is_write)
+            self._keys.add(touch.key, weight, size_bytes, is_write=is_write)
 
     def _name(self, client: Client) -> bytes:
         """Return `user@address`, without the port, which changes with each connection."""

@@ -50,6 +50,10 @@ WELL: Series = {
     f"etcd_mvcc_db_total_size_in_bytes{ONE}": "1000000000+0",
     f"etcd_mvcc_db_total_size_in_use_in_bytes{ONE}": "900000000+0",
     f"etcd_server_quota_backend_bytes{ONE}": "2000000000+0",
+    f"kvorum_server_compiled{ONE}": "0+0",
+    f"process_cpu_seconds_total{ONE}": "0+40",
+    f'process_cpu_seconds_total{{{JOB}, instance="m1"}}': "0+200",  # stock, on several cores
+    f"kvorum_event_loop_stall_seconds_sum{ONE}": "0+1",
     f"process_open_fds{ONE}": "50+0",
     f"process_max_fds{ONE}": "1000+0",
     f"kvorum_certificate_expiration_timestamp_seconds{ONE}": f"{90 * 86400}+0",
@@ -69,6 +73,7 @@ GOES_WRONG: dict[str, Series] = {
     },
     "EtcdNoLeader": {f"etcd_server_has_leader{ONE}": "0+0"},
     "EtcdAlarmActive": {ALARM: "1+0"},
+    "KvorumDatabaseDamaged": {f"kvorum_db_damaged{ONE}": "1+0"},
     "EtcdLeaderChangesOften": {f"etcd_server_leader_changes_seen_total{ONE}": "0+1"},
     "EtcdProposalsFail": {f"etcd_server_proposals_failed_total{ONE}": "0+1"},
     "EtcdHeartbeatsLate": {f"etcd_server_heartbeat_send_failures_total{ONE}": "0+1"},
@@ -83,6 +88,8 @@ GOES_WRONG: dict[str, Series] = {
         f"kvorum_certificate_expiration_timestamp_seconds{ONE}": f"{9 * 86400}+0"
     },
     "KvorumTlsReloadFailed": {f"kvorum_tls_reload_failed{ONE}": "1+0"},
+    "KvorumMemberOverloaded": {f"process_cpu_seconds_total{ONE}": "0+58"},
+    "KvorumMemberOverloaded ": {f"kvorum_event_loop_stall_seconds_sum{ONE}": "0+47"},
     "KvorumRefusesLargeReads": {f"kvorum_long_reads_rejected_total{ONE}": "0+1"},
     "KvorumBackupLate": {f"kvorum_backup_healthy{ONE}": "0+0"},
     "KvorumBackupStoresDiffer": {f"kvorum_backup_stores_differ{ONE}": "1+0"},

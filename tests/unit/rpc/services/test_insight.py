@@ -12,7 +12,7 @@ from kvorum.client import Client
 from kvorum.embed import Member
 from kvorum.errors import StatusError, WireError
 from kvorum.proto.insight_pb2 import BusiestResponse
-from kvorum.proto.rpc_pb2 import PutRequest
+from kvorum.proto.rpc_pb2 import PutRequest, RangeRequest
 from kvorum.rpc.metrics.busiest import SAMPLING_STEP, Busiest
 from kvorum.rpc.metrics.calls import Client as Caller
 from kvorum.rpc.metrics.calls import EndedCall
@@ -85,3 +85,15 @@ def test_busiest_samples_and_extrapolates_under_load() -> None:
     assert key.name == b"a/1"
     assert 0.6 * count < key.writes < 0.9 * count
     assert told.clients[0].name == b"[::1]"
+
+
+def test_client_that_lists_much_ranks_above_a_heartbeat() -> None:
+    beat = PutRequest(key=b"/leases/a").SerializeToString()
+    listing = RangeRequest(key=b"/pods/", range_end=b"/pods0").SerializeToString()
+    seen = Busiest(b"", lambda _: b"")
+    for _ in range(100):
+        seen.report(EndedCall(0, Caller("heart:1"), PutRequest, beat, b""))
+    seen.report(EndedCall(0, Caller("lister:1"), RangeRequest, listing, bytes(14_000_000)))
+    told = seen.response(limit=1)
+    assert (told.clients[0].name, told.folders[0].name) == (b"lister", b"/pods/")
+    assert told.clients[0].size_bytes == 14_000_000 + len(listing)
