@@ -25,9 +25,12 @@ KEYS = {
     "flat": "",
 }
 VARYING = {"committed", "applied", "size", "in_use", "time_s", "size_bytes", "verdict"}
-"""These fields of `status` and `doctor` depend on the time, so only their types are compared."""
+MEASURED = {"status", "doctor", "space"}
+"""These fields of these routes depend on the time, so only their types are compared."""
 STREAMS = {"search", "usage", "space", "table", "counts", "whole"}
 """Progress comes before their result. The others answer with one JSON document."""
+REMOVED = {"identity"}
+"""Each has an upgrade step in the changelog."""
 
 Request = tuple[str, dict[str, Any]]
 
@@ -71,7 +74,6 @@ def requests(revision: int) -> Iterator[Request]:
         yield name, {"key": POD, "value": '{"kind": "Pod"}'}
     yield "undo", {"prefix": "/a/", "revision": revision}
     yield "quorum", {}
-    yield "identity", {}
     yield "witness", {}
     yield "access", {"key": POD}
 
@@ -93,7 +95,7 @@ def differences(old: Any, new: Any, path: str) -> Iterator[str]:
         for pair in zip(old, new, strict=True):
             yield from differences(*pair, path)
     else:
-        varies = name in {"ttl", "age_s"} or (route in {"status", "doctor"} and name in VARYING)
+        varies = name in {"ttl", "age_s"} or (route in MEASURED and name in VARYING)
         if type(old) is not type(new) or (old != new and not varies):
             yield f"{path}: {old!r:.200} has become {new!r:.200}"
 
@@ -153,4 +155,4 @@ def test_every_route_answers_as_it_did(last_release: Release, tmp_path: Path) ->
             found += differences(*map(followed, (old, new)), "follow")
             found += differences(*map(write, (old, new)), "writes")
     assert not found, "\n".join(found)
-    assert routes <= {name for name, _ in requests(revision)} | {"tail", "follow"}
+    assert routes <= {name for name, _ in requests(revision)} | {"tail", "follow"} | REMOVED

@@ -87,7 +87,7 @@ def test_random_arguments_get_an_answer_or_a_clear_error(site: Site) -> None:
         [-1],
         {},
     ]
-    calls = sorted(READS.keys() - {"tail", "follow", "doctor", "status"})
+    calls = sorted(READS.keys() - {"tail", "follow", "doctor", "status", "busy"})
     for seed in seeds(150):
         random = Random(seed)
         arguments = {name: random.choice(values) for name in random.sample(names.split(), 3)}
@@ -106,7 +106,7 @@ def test_large_value_is_read_in_chunks_and_written_whole(site: Site) -> None:
     assert site.etcd.get("/large") == data
     text, offset = "", 0
     while offset is not None:
-        chunk = site.root.call("value", key="/large", format="text", offset=offset)
+        chunk = site.root.call("value", key="/large", format="source", offset=offset)
         text, offset = text + chunk["text"], chunk["next"]
     assert text.encode() == data
     first = chunk["mod_revision"]

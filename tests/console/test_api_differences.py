@@ -98,13 +98,13 @@ def test_history_names_no_writer_of_an_earlier_version(site: Site) -> None:
 def test_yaml_formats_keep_any_language_readable(site: Site) -> None:
     lines = ["für\xa0alle", "設定\u3000値", "क्\u200cष"]
     for text in ("a\x85b\u2028\n", "\n".join(lines)):
-        site.etcd.put(KEY, config_map(text))
+        site.etcd.put(key := "/registry/configmaps/a", config_map(text))
         shown = [
-            site.root.call("value", key=KEY, format=one)["text"] for one in ("kubernetes", "yaml")
+            site.root.call("value", key=key, format=one)["text"] for one in ("kubernetes", "yaml")
         ]
         assert [yaml.safe_load(one)["data"] for one in shown] == [text, text]
     assert all(f"  {line}\n" in one for line in lines for one in shown)
-    site.etcd.delete(KEY)
+    site.etcd.delete(key)
 
 
 def test_diff_of_json_shows_white_space_if_nothing_else_has_changed(site: Site) -> None:
@@ -119,3 +119,26 @@ def test_history_shows_a_change_of_white_space(site: Site) -> None:
         ['white space: "a" → "a "'],
         [r'white space: "a " → "a\r\n"'],
     ]
+
+
+def test_no_format_changes_a_number_or_drops_a_name(site: Site) -> None:
+    order = '{"kind":"order","metadata":{%s},"total":19.90,"id":1e3,"id":1234567890.1234567%s}'
+    for metadata, best in (("", "json"), ('"uid":"1"', "kubernetes")):
+        values = order % (metadata, "01"), order % (metadata, "55")
+        site.etcd.put(KEY, values[0])
+        formats = site.root.call("value", key=KEY)["formats"]
+        assert formats[0] == best
+        for form in formats[:-1]:
+            text = site.root.call("value", key=KEY, format=form)["text"]
+            assert all(number in text for number in ("19.90", "1e3", "0.123456701")), form
+        rows = site.root.call("conflict", key=KEY, value=values[1])["rows"]
+        assert ["123456755" in row[2][1] for row in rows if row[0]] == [True]
+        changes = versions_of(site, KEY, values[0], values[0].replace("1e3", "1E3"))[-1]["changes"]
+        assert changes == ["id: 1e3 → 1E3"]
+
+
+def test_text_shows_control_characters(site: Site) -> None:
+    site.etcd.put(KEY, "a\rb\u202ec\x1b\r\n")
+    text = site.root.call("value", key=KEY, format="text")["text"]
+    assert text == "a\\u000db\\u202ec\\u001b\r\n"
+    site.etcd.delete(KEY)

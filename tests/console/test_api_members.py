@@ -5,8 +5,11 @@ from __future__ import annotations
 import asyncio
 import json
 import sys
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing, suppress
 from pathlib import Path
+from time import monotonic
+from typing import Any
 
 import pytest
 
@@ -15,9 +18,12 @@ from kvorum.client import Client
 from kvorum.errors import NoSpaceError
 from kvorum.ops import cluster_status
 from kvorum.ops.keys.replay_cost import BYTES_MAX
+from kvorum.ops.observer import PAUSE_S
+from tests.console.conftest import Site
 from tests.support.cluster import start_cluster, start_member
 from tests.support.console.running import start_console
 from tests.support.console.tunnel import Tunnel
+from tests.support.waiting import wait_until
 
 SLEEPY = """
 from itertools import count
@@ -43,7 +49,7 @@ def test_every_read_works_on_a_full_old_member_without_a_transaction() -> None:
                 etcd.put("/full/key", "v" * 50_000)
         for name in ("children", "table", "search", "space", "usage", "counts", "leases", "doctor"):
             console.call(name, prefix="/full/", depth=1, history=True)
-        for name in ("value", "history", "conflict", "identity"):
+        for name in ("value", "history", "conflict"):
             console.call(name, key="/full/key")
         assert console.call("status")["alarms"] == ["NOSPACE"]
         revision = console.call("delete-preview", prefix="/full/")["revision"]
@@ -60,10 +66,10 @@ def test_request_that_names_a_cluster_reaches_no_other(tmp_path: Path) -> None:
         closing(Tunnel(first.client_port)) as tunnel,
         start_console(f"--endpoints={tunnel.target}", *flags) as console,
     ):
-        shown = console.call("identity")["id"]
+        shown = console.call("status")["id"]
         assert console.call("space", cluster=shown)["usage"]["keys"] == 0
         tunnel.lead_to(second.client_port)
-        other = console.call("identity")["id"]
+        other = console.call("status")["id"]
         revision = console.call("put", key="/a", value="of a script")["revision"]
         seen = {"key": "/a", "revision": revision, "mod_revision": revision, "cluster": shown}
         for name in ("put", "restore", "delete", "value", "table", "tail", "leases", "status"):
@@ -123,3 +129,69 @@ def test_tail_ends_after_the_computer_has_slept() -> None:
         ) as console,
     ):
         assert console.call("tail")["was_suspended"]
+
+
+def test_many_pages_share_one_poll() -> None:
+    alarms = TRANSACTIONS.replace("Txn", "Alarm").replace("KV", "Maintenance")
+    with (
+        start_member("stock3.6") as member,
+        start_console(f"--endpoints={member.target}") as console,
+        ThreadPoolExecutor(10) as pool,
+    ):
+        assert member.metric(alarms) == 0  # nobody has asked
+        begun_s = monotonic()
+        list(pool.map(lambda _: console.call("status", latest=True), range(50)))
+        assert member.metric(alarms) <= 1 + (monotonic() - begun_s) // PAUSE_S
+
+
+def test_lease_is_on_one_page_while_earlier_ones_end() -> None:
+    ids = [-5, *range(2**62, 2**62 + 110)]
+    with (
+        start_member("stock3.6") as member,
+        Etcd([member.target], timeout_s=60) as etcd,
+        start_console(f"--endpoints={member.target}") as console,
+    ):
+        for one in reversed(ids):
+            etcd.call(lambda client: client.leases.grant(600, lease_id=one))  # noqa: B023
+        listed, first = [], ""
+        while first is not None:
+            page = console.call("leases", first=first)
+            listed += [int(one["id"], 16) for one in page["leases"]]
+            etcd.call(lambda client, last=listed[-1]: client.leases.revoke(last))
+            first = page["next"]
+    assert listed == ids
+
+
+def test_space_measures_again_or_says_that_it_is_outdated() -> None:
+    with (
+        start_member("stock3.6") as member,
+        Etcd([member.target], timeout_s=60) as etcd,
+        start_console(f"--endpoints={member.target}") as console,
+    ):
+
+        def after_growth(prefix: str) -> dict[str, Any]:
+            before = console.call("space", reuse=True)["file"]["size"]
+            for number in range(3):
+                etcd.put(f"{prefix}{number}", "v" * 1_000_000)
+            wait_until(
+                lambda: console.call("status")["members"][0]["in_use"] > before + 2_000_000,
+                "the writes are committed",
+            )
+            report = console.call("space", reuse=True)
+            assert report["file"]["size"] > before + 2_000_000
+            return report
+
+        report = after_growth("/a/")
+        assert (report["usage"]["keys"], report["is_outdated"]) == (3, False)
+        console.call("space", history=True)  # which is too costly to repeat unasked
+        report = after_growth("/b/")
+        assert (report["usage"]["keys"], report["is_outdated"]) == (3, True)
+
+
+def test_undo_finds_a_deletion_whose_outcome_was_unknown(site: Site) -> None:
+    site.etcd.put("/unknown/a", "")
+    since = site.root.call("delete-preview", prefix="/unknown/")["revision"]
+    assert site.root.post("undo", prefix="/unknown/", since=since).error == (409, "refused")
+    site.etcd.delete_prefix("/unknown/")
+    found = site.root.call("undo", prefix="/unknown/", since=since)
+    assert (found["count"], f"--revision={since + 1} " in found["commands"][0]) == (1, True)

@@ -33,10 +33,10 @@ NAMES = {"stock": "stock etcd", "kvorum": "Kvorum"}
 RIGGED = """
 from itertools import accumulate, chain, repeat
 from kvorum.cli.kvorum import main
-from kvorum.console.api import cluster
+from kvorum.ops import observer
 from kvorum.ops.keys import throttle as t
 t.BURST_KEYS, t.KEYS_PER_S, t.WRITES_PER_S, t.QUIET_S = 0, 0.001, 0, 1e9
-cluster.unix_ms = accumulate(chain([10**12, 2000, 60_000], repeat(2000))).__next__
+observer.unix_ms = accumulate(chain([10**12, 2000, 60_000], repeat(2000))).__next__
 raise SystemExit(main())
 """
 """A console whose scans stall after a write, and whose third sample comes a minute late."""
@@ -207,7 +207,7 @@ def check_foreign_stores(tab: Tab, console: Console, foreign: Path, store: Path)
     tab.page.clock.fast_forward(15_000)
     tab.sees(".verdict", "Not protected: these are backups of another cluster")
     # As after a restore with the same flags: our ID, and revisions that we never had.
-    cluster_id = console.call("status", brief=True)["id"]
+    cluster_id = console.call("status")["id"]
     for path in store.glob("*/manifest.json"):
         path.write_text(json.dumps(json.loads(path.read_text()) | {"cluster_id": cluster_id}))
     tab.page.clock.fast_forward(15_000)
@@ -285,17 +285,10 @@ def check_idle_connections_and_silence(tab: Tab, console: Console) -> None:
     with tab.page.expect_request("**/api/status"):
         tab.page.clock.fast_forward(5000)
     tab.page.clock.fast_forward(10_000)
-    tab.sees("#health", "No answer yet")
-    tab.page.route("**/api/session", lambda _: None)
-    with tab.page.expect_request("**/api/status"):
-        tab.set_hidden(False)  # which polls at once
-    with tab.page.expect_request("**/api/session"):
-        tab.page.clock.fast_forward(10_000)
-    tab.page.clock.fast_forward(5000)
     tab.sees("#health", "Console offline")
     tab.sees("#outdated", "This page may be outdated")
     tab.page.unroute("**/api/status")
-    tab.page.unroute("**/api/session")
+    tab.set_hidden(False)  # which polls at once
     tab.open(console, "cluster")
     tab.sees("#health", "No quorum")
 

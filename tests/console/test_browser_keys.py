@@ -196,7 +196,7 @@ def test_open_value_follows_its_key_and_its_history_says_who_changed_what(
     site.etcd.delete(key)
     tab.sees(".pane", "This key has been deleted.")
     is_stock = request.node.callspec.params["site"] == "stock"
-    expect(tab.page.locator(".empty", has_text="delays writes")).to_have_count(int(is_stock))
+    expect(tab.page.locator(".empty .if-stock:visible")).to_have_count(int(is_stock))
     tab.click("Look for earlier versions", "link")
     changes = ["spec.replicas: 1 → 22026-01-02T10:00:00Z by kubectl"]
     changes.append("apps/v1 Deployment2026-01-01T10:00:00Z by helm")

@@ -18,6 +18,7 @@ from tests.support.console.running import Console, start_console
 from tests.support.console.tunnel import Tunnel
 from tests.support.ops_cli import kvorum
 from tests.support.programs import run_program
+from tests.support.servers import free_port
 from tests.support.stock import require_stock_36
 
 __all__ = ["shared_tab", "tab"]  # fixtures
@@ -46,10 +47,11 @@ def test_live_says_where_it_lacks_changes(tab: Tab, member: Twin, console: Conso
     put_many(member, f"/live/{long_name}", 50)
     tab.open(console, "keys", prefix="/live/", tab="live")
     tab.sees(".pane", "Waiting for changes")
+    tab.sees(".hole", f"The list begins after revision {member.revision}")
     member.etcd.put("/live/before", "")
     tab.sees(".events a", "/live/before")
     member.etcd.delete_prefix("/live/k")
-    tab.sees(".hole:nth-last-child(2)", "5 changes are not listed here")
+    tab.sees(".hole:nth-last-child(3)", "5 changes are not listed here")
     tab.click("Pause")
     put_many(member, "/live/more", 210)
     tab.sees(".pane", "261 changes; paused, so the newest 210 are not listed")
@@ -201,3 +203,41 @@ def test_backups_claims_nothing_of_a_store_that_it_cannot_read_whole(
         tab.sees(".verdict.warning", "Protection is unknownThe store could not be read whole")
         tab.sees(".alert", f"could not be read, but may be intact{manifest.parent.name}")
         tab.lists(".command", [])
+
+
+def test_new_key_is_typed_after_its_prefix_and_outlasts_a_doubt_of_the_history(tab: Tab) -> None:
+    with (
+        start_twin() as twin,
+        start_console(f"--endpoints={twin.server.target}", "--allow-writes") as console,
+    ):
+        twin.etcd.put("/win\\dir/a", "")
+        tab.open(console, "keys", prefix='"/win\\\\dir/"')
+        tab.click("New key")
+        expect(tab.page.locator("dialog input")).to_be_focused()
+        tab.page.keyboard.type("b")
+        tab.type("Value", "a draft")
+        twin.etcd.delete("/win\\dir/a")
+        twin.etcd.put("/win\\dir/a", "")
+        twin.compact()
+        tab.click("Create")
+        tab.click("It is the same cluster", within="dialog")
+        tab.click("Create")
+        tab.sees(".value", "a draft")
+        assert twin.etcd.get("/win\\dir/b") == "a draft"
+
+
+def test_undo_command_outlasts_its_console(tab: Tab, member: Twin) -> None:
+    flags = f"--endpoints={member.server.target}", f"--listen=127.0.0.1:{free_port()}"
+    member.etcd.put("/undone/a", "")
+    with start_console(*flags, "--allow-writes") as first:
+        tab.open(first, "keys", prefix="/undone/")
+        tab.click("Delete prefix")
+        tab.click("Delete 1 key")
+        tab.sees(".undo pre", "kvorum keys undelete /undone/")
+    with start_console(*flags) as second:
+        tab.page.goto("about:blank")
+        tab.page.goto(second.url)
+        tab.sees("#health", "Healthy")
+        tab.sees(".undo pre", "kvorum keys undelete /undone/")
+        tab.click("Sample requests")
+        tab.sees("th", "Bytes/s")

@@ -13,11 +13,13 @@ import pytest
 from kvorum.cli.kvorum.program import run
 from kvorum.console.app import STATIC
 from kvorum.console.server import plan_listener
+from tests.console.conftest import Site
 from tests.support.certificates import Certificates
-from tests.support.console.running import start_console
+from tests.support.console.running import Console, start_console
 from tests.support.fixtures import server
-from tests.support.ops_cli import kvorum
-from tests.support.servers import Server
+from tests.support.ops_cli import KVORUM, kvorum
+from tests.support.programs import start_program
+from tests.support.servers import Server, free_port
 
 __all__ = ["server"]  # fixtures
 
@@ -98,3 +100,28 @@ def test_installed_wheel_serves_its_pages(
         for path in STATIC.iterdir():
             assert console.request(f"/{path.name}").body.startswith(path.read_bytes())
         assert console.call("status")["has_quorum"]
+
+
+def test_only_a_store_lets_it_start_without_the_cluster(site: Site) -> None:
+    down, store = f"127.0.0.1:{free_port()}", f"--store={site.root.call('backups')['store']}"
+    quick = "--listen=127.0.0.1:0", "--command-timeout=1s", "--dial-timeout=1s"
+    root = site.certificates.pair("root")
+    wrong_password = f"--cert={root.cert}", f"--key={root.key}", "--user=root:wrong"
+    for flags, text in [
+        ([f"--endpoints={down}"], "connection refused"),
+        ([site.flags[0], store], "not trusted"),
+        ([*site.flags[:2], store], "client certificate"),
+        (
+            [*site.flags[:2], store, *wrong_password, "--command-timeout=60s"],
+            "authentication failed",
+        ),
+    ]:
+        done = kvorum("console", *quick, *flags)
+        assert (done.returncode, text in done.stderr) == (1, True), done.stderr
+    command = *KVORUM, "console", *quick, f"--endpoints={down}", "--user=root:password", store
+    with start_program(*command, stdout=subprocess.PIPE, stderr=subprocess.PIPE) as process:
+        assert f"no answer from {down}" in process.stderr.readline().decode().replace("http://", "")
+        console = Console(process.stdout.readline().decode().split()[-1])
+        assert console.call("restore-command")["command"].startswith("kvorum restore")
+        assert console.post("status", latest=True).lines[0] == {"contact_age_s": None}
+        assert console.post("status").error == (503, "unreachable")

@@ -18,6 +18,7 @@ from kvorum.ops.keys.kubernetes import manifest_of, parse_object
 from kvorum.ops.keys.kubernetes_schema import to_json
 from kvorum.proto.rpc_pb2 import CompactionRequest, RangeRequest
 from tests.support.calls import Calls
+from tests.support.console.running import start_console
 from tests.support.kubernetes.control_plane import (
     ControlPlane,
     start_control_plane,
@@ -288,3 +289,24 @@ def test_namespace_returns_from_a_backup_after_a_compaction(
     kube.let_controllers_work()
     for path, original in originals.items():
         kube.assert_alive(original, path)
+
+
+def test_console_shows_objects_with_their_writer_and_masks_a_secret(kube: Kubernetes) -> None:
+    for resource, field in (("configmaps", "data"), ("secrets", "stringData")):
+        path = f"{NAMESPACES}/default/{resource}"
+        kube.api.request("POST", path, {"metadata": {"name": "shown"}, field: {"a": "hunter1"}})
+        kube.api.request("PATCH", f"{path}/shown?fieldManager=editor", {field: {"a": "hunter2"}})
+    with start_console(f"--endpoints={kube.endpoint}") as console:
+        key = "/registry/configmaps/default/shown"
+        value = console.call("value", key=key)
+        assert yaml.safe_load(value["text"])["data"] == {"a": "hunter2"}
+        assert value["kubectl"] == "kubectl edit configmap shown --namespace=default"
+        newest = console.call("history", key=key)["versions"][0]
+        assert (newest["summary"], newest["writer"]["manager"]) == ("v1 ConfigMap", "editor")
+        assert newest["changes"] == ['data.a: "hunter1" → "hunter2"']
+        key = "/registry/secrets/default/shown"
+        new, old = (one["revision"] for one in console.call("history", key=key)["versions"])
+        for route in ("value", "whole", "history", "diff"):
+            reply = console.post(route, key=key, before=old, after=new, format="text")
+            assert (reply.status, b"hunter" in reply.body) == (200, False), route
+        assert "hunter2" in console.call("value", key=key, reveal=True)["text"]

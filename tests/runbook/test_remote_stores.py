@@ -18,8 +18,16 @@ from tests.runbook.remote_stores import (
     google_server,
     sftp_server,
 )
-from tests.support.backups import DEADLINE_S, ObjectStore, backup_service, keys_in, newest_of
+from tests.support.backups import (
+    DEADLINE_S,
+    ObjectStore,
+    backup_service,
+    keys_in,
+    newest_of,
+    object_store,
+)
 from tests.support.calls import Calls
+from tests.support.console.running import start_console
 from tests.support.ops_cli import FAILED, WRONG_USE, answer_of, kvorum
 from tests.support.packages import needs
 from tests.support.servers import start_server
@@ -119,3 +127,31 @@ def test_sftp_rejects_unknown_host_key_and_password(tmp_path: Path) -> None:
     assert done.returncode == WRONG_USE
     assert "use a key" in done.stderr
     assert "secret" not in done.stderr
+
+
+@pytest.mark.parametrize(
+    "start_store",
+    [
+        STORES[0],
+        pytest.param(
+            lambda folder: object_store(folder / "s3.log"), id="s3", marks=needs("moto", "s3fs")
+        ),
+    ],
+)
+def test_console_judges_a_remote_store(
+    start_store: Callable[[Path], AbstractContextManager[ObjectStore]], tmp_path: Path
+) -> None:
+    with (
+        start_store(tmp_path) as (url, env, _),
+        start_server() as server,
+        Calls(server.target) as calls,
+    ):
+        flags = f"--endpoints={server.target}", f"--store={url}"
+        with start_console(*flags, env=env) as console:
+            assert not console.call("backups", coverage=True, recent=True)["coverage"]["lineage"]
+            calls.put(b"key", b"stored")
+            assert kvorum("backup", "--once", *flags, env=env).returncode == 0
+            calls.put(b"key", b"newer")
+            report = console.call("backups", coverage=True, recent=True)
+            assert (report["coverage"]["uncovered"], report["unusable"]) == (1, [])
+            assert f"--store={url} " in console.call("restore-command", point="2")["command"]

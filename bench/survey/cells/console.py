@@ -41,7 +41,7 @@ def timed_console(side, member, *more):
         line = process.stdout.readline()
         assert line, "the console did not start"
         console = Console(line.decode().split()[-1])
-        console.call("identity")
+        console.call("status")
         with side.cpu(process):
             yield console
 

@@ -16,10 +16,16 @@ from kvorum.proto.rpc_pb2 import RangeRequest, RangeResponse, TxnRequest, TxnRes
 
 shown_cluster: ContextVar[str] = ContextVar("shown_cluster", default="")
 """The argument `cluster` of the current request: an ID in hex. Empty accepts any cluster."""
+seen_cluster: ContextVar[str] = ContextVar("seen_cluster", default="")
+"""The ID of the cluster that has responded to the current request. A page learns it so."""
 
 
 class OtherClusterError(KvorumError):
     """The cluster that has responded is not the one that the page shows."""
+
+
+class UnconfirmedError(OtherClusterError):
+    """Nothing is left that could tell whether it is the same cluster. Only the user knows."""
 
 
 def is_shown(cluster_id: int) -> bool:
@@ -31,6 +37,7 @@ def require_shown(cluster_id: int) -> None:
         raise OtherClusterError(
             f"the endpoint now leads to cluster {cluster_id:x}, not to {shown_cluster.get()}"
         )
+    seen_cluster.set(f"{cluster_id:x}")
 
 
 class CheckedKV(KV):

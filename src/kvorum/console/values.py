@@ -2,13 +2,13 @@
 
 from __future__ import annotations
 
-import json
 import re
 from functools import cached_property
 from typing import Any
 
-from kvorum.console.json_yaml import json_as_yaml
 from kvorum.ops.deploy.pods import as_yaml
+from kvorum.ops.exact_json import read_json
+from kvorum.ops.json_yaml import json_as_yaml
 from kvorum.ops.keys.kubernetes import ENCRYPTED, decode, is_secret, parse_object, to_serializable
 from kvorum.ops.keys.kubernetes_schema import MAGIC
 from kvorum.proto.kv_pb2 import KeyValue
@@ -16,8 +16,12 @@ from kvorum.proto.kv_pb2 import KeyValue
 FORMATS = ("kubernetes", "json", "yaml", "text", "hex")
 INDENTS_MAX = 40
 _PRINTABLE = bytes(byte if 32 <= byte < 127 else ord(".") for byte in range(256))
-_SECRETS_PREFIXES = (b"/registry/secrets/", b"/kubernetes.io/secrets/")
+_ROOTS = (b"/registry/", b"/kubernetes.io/")
+_SECRETS_PREFIXES = tuple(root + b"secrets/" for root in _ROOTS)
 _CONTROL = re.compile(r"[\x00-\x08\x0b\x0c\x0e-\x1f\x7f-\x9f]")
+_INVISIBLE = re.compile(
+    rf"{_CONTROL.pattern}|\r(?!\n)|[\u061c\u200e\u200f\u202a-\u202e\u2066-\u2069]"
+)
 _JSON_TOKEN = re.compile(r'"(?:[^"\\]+|\\.)*+"|\[\s*\]|\{\s*\}|[][{},:]|[^][{},:"\s]+')
 
 
@@ -25,6 +29,14 @@ def is_hidden(kv: KeyValue) -> bool:
     """Return whether a value is a Kubernetes Secret, or is stored unencrypted where those are."""
     is_placed = kv.key.startswith(_SECRETS_PREFIXES) and not kv.value.startswith(ENCRYPTED)
     return (is_placed and bool(kv.value)) or is_secret(kv.value)
+
+
+def is_object(kv: KeyValue) -> bool:
+    """Return whether an API server has stored this value."""
+    if kv.value.startswith((MAGIC, ENCRYPTED)):
+        return True
+    found = parse_object(kv.value)
+    return found is not None and (kv.key.startswith(_ROOTS) or "uid" in found["metadata"])
 
 
 def editable_text(data: bytes) -> str | None:
@@ -41,6 +53,11 @@ def _decoded(data: bytes) -> str | None:
         return data.decode()
     except UnicodeDecodeError:
         return None
+
+
+def _visible(text: str) -> str:
+    """Escape what a browser would hide, or reorder the text for. JSON reads the escapes too."""
+    return _INVISIBLE.sub(lambda match: f"\\u{ord(match[0]):04x}", text)
 
 
 def indented(document: str) -> str:
@@ -62,7 +79,7 @@ class Value:
     """A stored value. A Kubernetes Secret has only its masked form, unless `reveal` is set."""
 
     def __init__(self, kv: KeyValue, *, reveal: bool) -> None:
-        self.data, self._reveal = kv.value, reveal
+        self.data, self._kv, self._reveal = kv.value, kv, reveal
         self.is_hidden = not reveal and is_hidden(kv)
 
     @cached_property
@@ -70,8 +87,7 @@ class Value:
         """The formats that apply, best first."""
         if self.is_hidden:
             return ["kubernetes"]
-        is_object = self.data.startswith((MAGIC, ENCRYPTED)) or parse_object(self.data)
-        formats = ["kubernetes"] if is_object else []
+        formats = ["kubernetes"] if is_object(self._kv) else []
         if self._json is not None:
             formats += ["json", "yaml"]
         text = _decoded(self.data)
@@ -81,7 +97,7 @@ class Value:
     @cached_property
     def _json(self) -> Any:
         try:
-            document = json.loads(self.data.decode())
+            document = read_json(self.data.decode())
         except ValueError, RecursionError:
             return None
         return document if isinstance(document, dict | list) else None
@@ -94,11 +110,11 @@ class Value:
             document = to_serializable(decode(self.data), secrets=self._reveal)
             return as_yaml(document, allow_unicode=True)
         if form == "json":
-            return indented(self.data.decode())
+            return _visible(indented(self.data.decode()))
         if form == "yaml":
             return json_as_yaml(self.data.decode())
         if form == "text":
-            return self.data.decode(errors="backslashreplace")
+            return _visible(self.data.decode(errors="backslashreplace"))
         rows = ((at, self.data[at : at + 16]) for at in range(0, len(self.data), 16))
         return "\n".join(
             f"{at:08x}  {row.hex(' '):47}  {row.translate(_PRINTABLE).decode()}" for at, row in rows

@@ -4,10 +4,21 @@ from __future__ import annotations
 
 from typing import Final
 
-from kvorum.client import ConnectDeadlineError, ConnectionFailedError, describe
+from kvorum.client import (
+    ConnectDeadlineError,
+    ConnectionFailedError,
+    DeadlineExceededError,
+    describe,
+)
 from kvorum.client.calls.dial import HANDSHAKE_FAILED
 from kvorum.client.calls.status import CLOSED
-from kvorum.errors import PermissionDeniedError, UserEmptyError, UserNotFoundError, WireError
+from kvorum.errors import (
+    PermissionDeniedError,
+    UnavailableError,
+    UserEmptyError,
+    UserNotFoundError,
+    WireError,
+)
 
 _WANTS_CERTIFICATE: Final = (
     "it requires a valid client certificate from its CA: pass --cert and --key"
@@ -49,6 +60,15 @@ def is_denied(error: WireError) -> bool:
 def is_auth_error(error: WireError) -> bool:
     """Return whether the member has rejected the caller, and not the request."""
     return is_denied(error) or isinstance(error, UserEmptyError | UserNotFoundError)
+
+
+def is_outage(error: WireError) -> bool:
+    """Return whether the cluster is down or has no quorum, as opposed to rejecting this client."""
+    if isinstance(error, ConnectDeadlineError):
+        message = error.connection_error.message
+        is_closed = message in {CLOSED, f"{HANDSHAKE_FAILED}EOF"}
+        return not (is_closed or "tls:" in message or "x509:" in message)
+    return isinstance(error, UnavailableError) or DeadlineExceededError.text in describe(error)
 
 
 def reason_of(error: WireError) -> str:

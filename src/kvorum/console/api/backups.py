@@ -7,7 +7,6 @@ import shlex
 from functools import partial
 from itertools import pairwise
 
-from kvorum.client import Client
 from kvorum.clock import unix_ms
 from kvorum.console.api.call import Call, Document, Documents
 from kvorum.console.cluster_id import require_shown
@@ -25,7 +24,7 @@ from kvorum.ops.backup.catalog.position import read_position
 from kvorum.ops.backup.catalog.recent import read_recent
 from kvorum.ops.backup.stores.fanout import to_daemon_thread
 from kvorum.ops.backup.stores.store import Store
-from kvorum.ops.cluster_status import fetch_cluster_status, member_client
+from kvorum.ops.cluster_status import member_client
 from kvorum.ops.connection_errors import reason_of
 from kvorum.ops.recovery.point_in_time import RestoreTarget, find_backups
 
@@ -83,7 +82,7 @@ async def catalog(call: Call) -> Documents:
     if not wants_coverage:
         return
     try:
-        coverage = await _coverage(call.client, lineages)
+        coverage = await _coverage(call, lineages)
     except WireError as error:
         coverage = {"error": reason_of(error)}
     yield report | {"coverage": coverage}
@@ -99,14 +98,14 @@ def _times(lineage: Lineage, count: int) -> list[tuple[int, str]]:
     return [(revision, format_time(ms)) for revision, ms in spread.values()]
 
 
-async def _coverage(client: Client, lineages: list[Lineage]) -> Document:
-    view = await fetch_cluster_status(client)
+async def _coverage(call: Call, lineages: list[Lineage]) -> Document:
+    view = (await call.console.observer.recent()).require_view()
     require_shown(view.id)
     cluster = {"cluster_id": f"{view.id:x}"}
     serving = [one for one in view.voters if one.status and one.status.leader]
     if view.alarms_error or not serving:
         return cluster | {"error": "the cluster has no quorum"}
-    async with member_client(client, min(serving, key=lambda one: one.read_error)) as member:
+    async with member_client(call.client, min(serving, key=lambda one: one.read_error)) as member:
         position = await read_position(member)
         found = await find_coverage(lineages, position, partial(read_first_row, member))
     return cluster | {

@@ -15,11 +15,11 @@ from kvorum.client import Client, TlsOptions
 from kvorum.console.attempts import Attempts
 from kvorum.errors import ConfigError
 from kvorum.ops.backup.stores.store import Store
-from kvorum.ops.doctor.activity import Activity
 from kvorum.ops.keys.browse import REVISION_MAX, Browser, intersect, readable_ranges
 from kvorum.ops.keys.measurement import Measurement, Measurements
 from kvorum.ops.keys.names import parse_key
 from kvorum.ops.keys.pager import Range
+from kvorum.ops.observer import Observer
 from kvorum.proto.kv_pb2 import KeyValue
 from kvorum.proto.ranges import from_key_range, prefix_range
 
@@ -45,13 +45,13 @@ class Console:
     store: Store | None
     command_line: Callable[..., str]
     """Turns arguments into a `kvorum` command for a shell, with the connection flags."""
-    activity: Activity = field(default_factory=Activity)
+    observer: Observer
     measurements: Measurements = field(default_factory=Measurements)
-    witnesses: WeakKeyDictionary[Measurement, str] = field(default_factory=WeakKeyDictionary)
-    """Of the history in which each measurement began."""
+    origins: WeakKeyDictionary[Measurement, tuple[str, str, int]] = field(
+        default_factory=WeakKeyDictionary
+    )
+    """The cluster's ID, the witness and the bytes in use when each measurement began."""
     attempts: Attempts = field(default_factory=Attempts)
-    member_urls: list[str] = field(default_factory=list)
-    """Where the members have last responded. Only their status is read there, never a key."""
 
     def command(self, program: str, *arguments: str) -> str:
         """Return a command of `kvorum` or `etcdctl` that reaches this cluster."""

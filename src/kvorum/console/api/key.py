@@ -9,8 +9,8 @@ from kvorum.console import syntax
 from kvorum.console.api.call import Call, Document, Documents
 from kvorum.console.api.keys import describe_lease, summarize
 from kvorum.console.diffs import compare
-from kvorum.console.previews import changes, is_object, kubectl_edit, writers
-from kvorum.console.values import FORMATS, Value, editable_text
+from kvorum.console.previews import changes, kubectl_edit, writers
+from kvorum.console.values import FORMATS, Value, editable_text, is_object
 from kvorum.errors import CompactedError, KeyNotFoundError
 from kvorum.ops.keys.browse import prefix_below
 from kvorum.ops.keys.edit import digest_of

@@ -2,18 +2,19 @@
 
 import { call } from "./api.js";
 import { lineChart } from "./charts.js";
-import { followHealth, ownProblems } from "./health.js";
+import { followHealth, healthAgeS, isHealthOld, ownProblems } from "./health.js";
+import { page } from "./page.js";
 import {
   ago,
   badge,
   button,
   card,
+  copyButton,
   facts,
   failure,
   fill,
   h,
   load,
-  noSpaceAdvice,
   note,
   number,
   patch,
@@ -54,16 +55,20 @@ export function cluster(main, _, signal) {
     [button("Check again", () => check(false)), button("Also compare data", () => check(true))],
     results,
   );
-  doctor.hidden = true;
-  fill(main, h("h1.unseen", "Cluster"), live, doctor);
+  const sampled = h("div");
+  const sample = () => load(sampled, async () => busiest(await call("busy", {}, signal)));
+  const busy = card("Busiest clients and prefixes", button("Sample requests", sample), sampled);
+  fill(main, h("h1.unseen", "Cluster"), live, doctor, busy);
   let checked;
   followHealth(({ status, error }) => {
     patch(live, status ? overview(status) : error ? [failure(error), summary({})] : loading());
     // The findings must not contradict the members above them.
-    const problems = status?.problems.join().replace(/\d+ entries/g, "");
+    const full = status?.members.filter((one) => one.size >= 0.8 * (one.quota ?? Infinity));
+    const problems = status && `${full.length} ${status.problems}`.replace(/\d+ entries/g, "");
     if (status && problems !== checked) check(false);
     checked = problems;
-    doctor.hidden = !status;
+    doctor.hidden = busy.hidden = !status;
+    for (const part of [live, doctor]) part.classList.toggle("old", isHealthOld());
   }, signal);
 }
 
@@ -84,13 +89,14 @@ function summary({ id, revision, has_quorum, healthy, voters, leader, alarms, me
       Revision: known(revision, () => `${has_quorum ? "" : "at least "}${revision}`),
       Alarms: known(alarms, () => alarms.join(", ") || "none"),
       "Cluster ID": known(id, () => h("span.mono", id)),
+      Checked: id && `${healthAgeS()} s ago`,
     }),
   );
 }
 
 function overview(status) {
   const { has_quorum, not_checked, members, samples, alarms } = status;
-  const problems = ownProblems(status);
+  const [problems, advice] = [ownProblems(status), page.session.nospace_advice];
   const quota = Math.min(...members.map((member) => member.reported_quota || Infinity));
   const hasQuota = quota < Infinity;
   return [
@@ -99,7 +105,7 @@ function overview(status) {
       { hidden: !problems.length },
       problems.length && h("strong", has_quorum ? "The cluster needs attention" : "No quorum"),
       problems.map((text) => h("p", text)),
-      alarms?.includes("NOSPACE") && h("p", prose(noSpaceAdvice())),
+      alarms?.includes("NOSPACE") && h("p", prose(advice), " ", copyButton(advice.split("`")[1])),
     ),
     h(
       "div.notice",
@@ -172,6 +178,18 @@ function database({ size: bytes, in_use, reported_quota: quota }) {
     h("small", "in use: ", known(in_use, size)),
   ];
 }
+
+const busiest = ({ rows, seconds, writes_only }) => [
+  stackedTable(
+    ["Client or prefix", ">Reads/s", ">Writes/s", ">Bytes/s"],
+    rows.map(({ name, reads, writes, bytes }) => [
+      h("span.mono", name),
+      ...[reads, writes].map((count) => number(count / seconds)),
+      size(bytes / seconds),
+    ]),
+  ),
+  note("Sampled ", ago(0), writes_only ? ". Stock etcd reports no reads and no clients." : "."),
+];
 
 function findings({ verdict, findings }) {
   const list = (rows) =>

@@ -16,7 +16,7 @@ export function drawHeader() {
   fill(
     document.querySelector("#cluster-id"),
     h("strong", { title: endpoints() }, shortEndpoint()),
-    cluster?.id && ` cluster ${cluster.id}`,
+    cluster && ` cluster ${cluster}`,
   );
   fill(
     document.querySelector("#session"),

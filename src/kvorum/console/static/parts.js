@@ -1,6 +1,5 @@
 // Elements that the panes and dialogs of the Keys view share.
 
-import { page } from "./page.js";
 import { button, countdown, empty, h, href, note } from "./ui.js";
 
 const PARENTS_MAX = 20;
@@ -44,7 +43,7 @@ export const secretNote = (reveal) =>
   );
 
 export const replayWarning = () =>
-  page.cluster.may_be_stock && " For that, stock etcd loads its whole history, and delays writes.";
+  h("span.if-stock", " For that, stock etcd loads its whole history, and delays writes.");
 
 const SYMBOLS = { " ": "·", "\t": "→", "\r": "␍", "\ufeff": "<BOM>" };
 

@@ -101,12 +101,11 @@ function search({ prefix = "", text, values, ignore_case, fast }, signal) {
   return [fields, status, list];
 }
 
-export function leasesPane(params, signal) {
-  const offset = Number(params.offset ?? 0);
+export function leasesPane({ first }, signal) {
   const body = h("div", h("p.loading", { role: "status" }, "Loading…"));
   const refresh = async (running) => {
     if (!body.contains(document.activeElement))
-      fill(body, leases(await read("leases", { offset }, running), offset));
+      fill(body, leases(await read("leases", { first }, running)));
   };
   poll(signal, refresh, {
     pauseMs: LEASES_POLL_MS,
@@ -115,9 +114,10 @@ export function leasesPane(params, signal) {
   return [h("div.bar", h("h2", "Leases")), body];
 }
 
-function leases({ leases, total, page_size }, offset) {
+function leases({ leases, total, previous, next }) {
   if (!total) return empty("There are no leases.");
-  const page = (text, at) => h("a", { href: href("keys", { tab: "leases", offset: at }) }, text);
+  const page = (text, first) =>
+    first && h("a", { href: href("keys", { tab: "leases", first }) }, text);
   const keys = ({ keys, count }) =>
     count === null
       ? "unknown"
@@ -137,11 +137,6 @@ function leases({ leases, total, page_size }, offset) {
         keys(lease),
       ]),
     ),
-    note(
-      `${plural(total, "lease")}. `,
-      offset && page("Previous", Math.max(0, offset - page_size)),
-      " ",
-      offset + page_size < total && page("Next", offset + page_size),
-    ),
+    note(`${plural(total, "lease")}. `, page("Previous", previous), " ", page("Next", next)),
   ];
 }

@@ -2,6 +2,7 @@
 
 import { stream } from "./api.js";
 import { tile, totalWeight } from "./charts.js";
+import { followHealth } from "./health.js";
 import { command, page } from "./page.js";
 import { partialNote } from "./parts.js";
 import {
@@ -26,6 +27,7 @@ import {
 } from "./ui.js";
 
 const HUES_COUNT = 8;
+const OUTDATED = "These figures are outdated: the database has changed much since. Measure again.";
 const { pace } = page;
 
 export function space(main, params, signal) {
@@ -46,7 +48,10 @@ export function space(main, params, signal) {
     history: action("Measure history", { paused: false }, { history: true }),
     again: action("Measure again", { paused: false, fast: false }, { reuse: false }),
   };
-  const warning = note("To measure history, stock etcd loads all of it, and delays writes.");
+  const warning = h(
+    "p.note.if-stock",
+    "To measure history, stock etcd loads all of it, and delays writes.",
+  );
   warning.hidden = true;
   const draw = (isRunning) => {
     const { is_done, has_history, has_keys, throttled, scanned, total } = last;
@@ -59,7 +64,7 @@ export function space(main, params, signal) {
       again: !isScanning,
     };
     for (const [name, one] of Object.entries(actions)) one.hidden = !shown[name];
-    warning.hidden = !(shown.history && page.cluster.may_be_stock);
+    warning.hidden = !shown.history;
     bar.hidden = !isScanning;
     if (total === null || has_keys) bar.removeAttribute("value");
     else Object.assign(bar, { max: total || 1, value: scanned });
@@ -69,6 +74,7 @@ export function space(main, params, signal) {
     patch(result, treemap(rows, last, prefix, by, result.clientWidth));
     patch(
       below,
+      last.is_outdated && h("div.notice.warning", OUTDATED),
       last.is_everything && fileCard(last),
       rows.length && h("div.columns", usageCard(rows, last, by), largestCard(last)),
     );
@@ -93,7 +99,7 @@ export function space(main, params, signal) {
         [more, received] = [{}, Date.now()];
         draw(true);
       }
-      if (last.is_done) pace.fast = false;
+      if (last.is_done) [pace.fast, running] = [false, null];
     } catch (error) {
       if (stop.aborted) return;
       if (error.kind === "denied") last = undefined;
@@ -122,6 +128,15 @@ export function space(main, params, signal) {
   );
   addEventListener("resize", () => last?.is_done && draw(false), { signal });
   measure({}, { history: Boolean(params.history) });
+  // When the file has changed by a tenth, the server decides whether the figures still hold.
+  let asked;
+  followHealth(({ status }) => {
+    const file = status?.members.toSorted((one, other) => (other.size ?? 0) - (one.size ?? 0))[0];
+    const hasMoved = (name) => Math.abs(file[name] / (asked ?? last.file)?.[name] - 1) > 0.1;
+    if (running || !(file?.size && ["size", "in_use"].some(hasMoved))) return;
+    asked = file;
+    measure({});
+  }, signal);
 }
 
 function crumbs({ trail }, by) {
@@ -307,7 +322,7 @@ function fileCard({ file, usage, has_keys, has_history, is_done }) {
   ].filter(Boolean);
   return card(
     `Database file: ${size(file.size)}`,
-    h("span.note", "on one member, when measured"),
+    h("span.note", "on the member with the largest file, ", ago(file.age_s)),
     h(
       "div.parts",
       parts.map(([kind, bytes]) => h(`div.${kind}`, { style: { flexGrow: bytes ?? 0 } })),

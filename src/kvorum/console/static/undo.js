@@ -9,24 +9,22 @@ const LIMITS =
   "One whose lease has expired needs `--without-lease`.";
 const list = document.querySelector("#undos");
 
-/** The next console on this port may be that of another cluster. */
-const storageKey = () => `undos ${page.token}`;
 const save = () =>
-  sessionStorage.setItem(storageKey(), JSON.stringify([...list.children].map(({ undo }) => undo)));
+  sessionStorage.setItem("undos", JSON.stringify([...list.children].map(({ undo }) => undo)));
 
 export function restoreUndos() {
-  fill(list, JSON.parse(sessionStorage.getItem(storageKey()) ?? "[]").map(notice));
+  fill(list, JSON.parse(sessionStorage.getItem("undos") ?? "[]").map(notice));
 }
 
-/** Say how to undo the deletion of {key} or {prefix} in a revision. */
-export function addUndo(range, revision) {
-  list.prepend(notice({ range, revision }));
+/** Say how to undo the deletion of {key} or {prefix} in {revision}, or perhaps after {since}. */
+export function addUndo(range, when) {
+  list.prepend(notice({ range, when, cluster: page.cluster }));
   save();
   list.firstChild.scrollIntoView({ block: "nearest" });
 }
 
 function notice(undo) {
-  const { range, revision } = undo;
+  const { range, when, cluster } = undo;
   const element = Object.assign(h("div.undo", { role: "status" }), { undo });
   const dismiss = button("Dismiss", () => {
     element.remove();
@@ -34,13 +32,18 @@ function notice(undo) {
   });
   const name = h("span.mono", shortened(range.key ?? range.prefix));
   const show = (what, advice, action, ...body) => {
-    const title = h("strong", `Deleted ${what}in revision ${revision}: `);
+    const { revision } = undo.found ?? when;
+    const title = h(
+      "strong",
+      revision ? `Deleted ${what}in revision ${revision}` : "Outcome unknown",
+      ": ",
+    );
     fill(element, h("div.bar", h("span", title, name, advice), action, dismiss), body);
   };
   const draw = async () => {
     show("", ". Reading…");
     try {
-      undo.found ??= await call("undo", { ...range, revision });
+      undo.found ??= await call("undo", { ...range, ...when, cluster });
     } catch (error) {
       return show("", ". No command to undo it was found.", null, failure(error, draw));
     }
@@ -49,7 +52,10 @@ function notice(undo) {
       `${plural(count, "key")} `,
       count && ". To undo it, run this before the next compaction.",
       count && copyButton(commands[0], "Copy command"),
-      count && [h("pre", { tabindex: 0 }, commands[0]), h("small", prose(LIMITS))],
+      count && [
+        h("pre", { tabindex: 0 }, commands[0]),
+        h("small", `This was in cluster ${cluster}. `, prose(LIMITS)),
+      ],
     );
   };
   draw().then(save);

@@ -23,3 +23,8 @@ export function confirmHistory() {
   );
   return shown.confirmed;
 }
+
+addEventListener("history-vouched", () => {
+  Object.assign(shown, { witness: "", confirmed: null });
+  confirmHistory().catch(() => {}); // the next read asks again, and shows the error
+});

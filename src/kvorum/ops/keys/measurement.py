@@ -14,7 +14,6 @@ from kvorum.ops.keys.pager import Range
 from kvorum.ops.keys.reader import oldest_revision
 from kvorum.ops.keys.usage_tree import UsageTree
 from kvorum.proto.ranges import from_key_range
-from kvorum.proto.rpc_pb2 import StatusResponse
 
 KEPT_MAX = 3
 
@@ -24,7 +23,6 @@ class Measurement:
 
     Attributes:
         total: the number of keys, once they have been counted.
-        status: of one member at the time of the scan, for the size of its file.
         wants_history: the scan goes on to the old revisions.
         has_history: it has counted them. Until then, the tree's figures of them mean nothing.
     """
@@ -33,7 +31,6 @@ class Measurement:
         self.tree, self.ranges = UsageTree(prefix), ranges
         self.begun_s = since_boot_s()
         self.total: int | None = None
-        self.status: StatusResponse | None = None
         self.has_keys = self.wants_history = self.has_history = False
         self._start = b""
         self._history: HistoryScan | None = None
@@ -47,13 +44,11 @@ class Measurement:
         """Continue where the last call was cancelled or failed. Concurrent calls take turns."""
         async with self._lock:
             if not self.has_keys:
-                await self._read_status(client)
                 counting = asyncio.create_task(self._count(browser, throttled))
                 try:
                     await self._read_keys(browser, throttled)
                 finally:
                     counting.cancel()
-                await self._read_status(client)
                 self.has_keys = True
             if not self.is_done:
                 try:
@@ -64,10 +59,6 @@ class Measurement:
 
     def _remaining(self) -> list[Range]:
         return intersect(self.ranges, from_key_range(self._start))
-
-    async def _read_status(self, client: Client) -> None:
-        with suppress(WireError):
-            self.status = await client.maintenance.status()
 
     async def _count(self, browser: Browser, throttled: bool) -> None:
         if self.total is None:

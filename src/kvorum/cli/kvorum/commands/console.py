@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+from contextlib import aclosing
 from importlib.util import find_spec
 
 from kvorum.cli.kvorum.offline import offline
@@ -10,10 +11,12 @@ from kvorum.cli.kvorum.runner import Operation, connection_flags, run_operation
 from kvorum.cli.shared.cobra import Context, command, flag
 from kvorum.cli.shared.interrupts import interrupt_event
 from kvorum.cli.shared.pflag import BOOL, PATH, STRING
-from kvorum.errors import ConfigError
+from kvorum.errors import ConfigError, WireError
 from kvorum.ops.backup.stores.errors import install_hint
 from kvorum.ops.backup.stores.store import open_store
+from kvorum.ops.connection_errors import is_outage, reason_of
 from kvorum.ops.keys.browse import Browser
+from kvorum.ops.observer import Observer
 from kvorum.tls.pem import read_chain
 
 LISTEN = "127.0.0.1:2391"
@@ -71,14 +74,23 @@ async def _console(operation: Operation) -> None:
         allow_writes=call.get_bool("allow-writes"),
         store=open_store(call.get_str("store")) if call.get_str("store") else None,
         command_line=operation.command_line,
+        observer=Observer(operation.client, tls),
     )
     _pin_connection_flags(operation)
     # Wrong endpoints and credentials fail here, and not in the browser. It needs no quorum.
-    await operation.client.cluster.member_list(linearizable=False)
+    try:
+        await operation.client.cluster.member_list(linearizable=False)
+    except WireError as error:
+        if shown.store is None or not is_outage(error):
+            raise
+        operation.report_progress(
+            f"warning: no answer from {', '.join(operation.client.endpoints)}: {reason_of(error)}. "
+            "Until there is one, only the backups are shown."
+        )
 
     def on_ready(url: str) -> None:
         mode = "writes allowed" if shown.allow_writes else "read-only"
         operation.result({"url": url}, f"Kvorum console ({mode}): {url}")
 
-    async with interrupt_event() as stopping:
+    async with interrupt_event() as stopping, aclosing(shown.observer):
         await serve(shown, listener, stopping, on_ready)

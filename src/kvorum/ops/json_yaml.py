@@ -9,6 +9,8 @@ import json
 import re
 from typing import Any
 
+from kvorum.ops.exact_json import Number, read_json
+
 _PLAIN = re.compile(
     r"(?!(?i:[yn]|yes|no|on|off|true|false|null)\Z)[A-Za-z_/][\w./@-]*( [\w./@-]+)*"
 )
@@ -19,35 +21,23 @@ _NAME_CHARS_MAX = 1000
 """YAML allows 1,024 characters before the colon."""
 
 
-class _Literal(str):
-    """A number, as it was written."""
-
-
 def json_as_yaml(document: str) -> str:
     """Convert a valid JSON object or array.
 
     Raises:
         RecursionError: It is nested too deeply.
     """
-    value = json.loads(
-        document,
-        object_pairs_hook=tuple,
-        parse_int=_Literal,
-        parse_float=_Literal,
-        parse_constant=_Literal,
-    )
-    return "".join(f"{line}\n" for line in _lines(value))
+    return "".join(f"{line}\n" for line in _lines(read_json(document)))
 
 
 def _lines(value: Any) -> list[str]:
-    """Return the lines of a value. An object is a tuple of pairs."""
     lines = []
     if isinstance(value, list) and value:
         for item in value:
             first, *rest = _lines(item)
             lines += [f"- {first}", *_indented(rest)]
-    elif isinstance(value, tuple) and value:
-        for name, child in value:
+    elif isinstance(value, dict) and value:
+        for name, child in value.items():
             lines += _entry(_scalar(name), child)
     elif _is_block(value):
         lines = ["|" if value.endswith("\n") else "|-", *value.removesuffix("\n").split("\n")]
@@ -59,7 +49,7 @@ def _lines(value: Any) -> list[str]:
 def _entry(name: str, value: Any) -> list[str]:
     lines = _lines(value)
     *before, head = [f"{name}:"] if len(name) <= _NAME_CHARS_MAX else [f"? {name}", ":"]
-    if value and isinstance(value, list | tuple):
+    if value and isinstance(value, list | dict):
         return [*before, head, *(lines if isinstance(value, list) else _indented(lines))]
     return [*before, f"{head} {lines[0]}", *_indented(lines[1:])]
 
@@ -85,8 +75,8 @@ def _is_readable(text: str) -> bool:
 
 def _scalar(value: Any) -> str:
     if not isinstance(value, str):
-        return "{}" if value == () else json.dumps(value)
-    if isinstance(value, _Literal) or _PLAIN.fullmatch(value):
+        return value.text if isinstance(value, Number) else json.dumps(value)
+    if _PLAIN.fullmatch(value):
         return value
     quoted = json.dumps(value, ensure_ascii=False)
     if _is_readable(quoted):
