@@ -75,7 +75,9 @@ def what_held(cluster: Cluster, index: int) -> set[str]:
     """What has held the member's event loop, by its metrics."""
     with urllib.request.urlopen(f"{cluster.members[index].client_url}/metrics") as answer:
         text = answer.read().decode()
-    return set(re.findall(r'^kvorum_event_loop_stall_seconds_count{by="([^"]+)"}', text, re.M))
+    return set(
+        re.findall(r'^kvorum_event_loop_stall_seconds_count{by="([^"]+)"} [1-9]', text, re.M)
+    )
 
 
 @pytest.mark.parametrize(

@@ -84,7 +84,8 @@ class MemberCounters:
         self.snap_db_fsync_s = Histogram(SECONDS)
         self.snap_db_save_s = Histogram(TRANSFER_SECONDS)
         self.loop_stalls_s: defaultdict[str, Histogram] = defaultdict(
-            partial(Histogram, STALL_SECONDS)
+            partial(Histogram, STALL_SECONDS),
+            unseen=Histogram(STALL_SECONDS),  # so that an alert has a series before the first stall
         )
         """Event loop stalls, by source; see `server.replication.heartbeat_thread`."""
         self.sources: list[Callable[[], Values]] = []
