@@ -155,7 +155,8 @@ async def test_unawaited_response_is_not_built(
         assert len(server.state.store.index.live) == 20 + 1 - 4 + 1
         assert read == 0
         await asyncio.wait_for(server.api.txn(request, raw), DEADLINE_S)
-        assert read == 2 * 6 * 16, "once to measure the work, once for the answer"
+        # The ranges once to measure the work, and once for the answer; and the size of `a`.
+        assert read == 2 * 6 * 16 + 1
         before = rows(server)
         copy = crashed_copy(tmp_path / "d", tmp_path / "copy")
     read = 0
