@@ -155,7 +155,7 @@ async def _find_silence(client: Client) -> str:
             url, response = await completed
             if not isinstance(response, str):
                 return ""
-            errors.append(f"the endpoint {url} does not respond: {response}")
+            errors.append(f"the console's endpoint {url} does not respond: {response}")
     finally:
         for task in tasks:
             task.cancel()
