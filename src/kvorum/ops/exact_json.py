@@ -68,8 +68,9 @@ def _int(text: str) -> int | Number:
 
 
 def _float(text: str) -> float | Number:
-    """YAML would spell an exponent differently."""
-    return float(text) if "e" not in text and repr(float(text)) == text else Number(text)
+    """YAML would spell an exponent differently, and -0.0 would equal 0.0 in a comparison."""
+    is_plain = "e" not in text and text != "-0.0" and repr(float(text)) == text
+    return float(text) if is_plain else Number(text)
 
 
 def write_json(value: Any, default: Callable[[Any], Any] | None = None, **options: Any) -> str:

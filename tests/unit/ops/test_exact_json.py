@@ -30,3 +30,8 @@ def test_repeated_names_reveal_nothing_of_a_secret() -> None:
     metadata = '"metadata": {"annotations": {"a": "hunter2"}, "annotations": {}}'
     text = f'{{"kind": "Secret", {metadata}, {metadata}, "data": {{"a": "hunter2"}}, "data": {{}}}}'
     assert "hunter2" not in write_json(to_serializable(decode(text.encode()), secrets=False))
+
+
+@pytest.mark.parametrize("pair", [("0.0", "-0.0"), ("0", "-0"), ("1.5", "1.50")])
+def test_numbers_that_are_written_differently_differ(pair: tuple[str, str]) -> None:
+    assert read_json(pair[0]) != read_json(pair[1])
