@@ -1,6 +1,7 @@
 """The start command that `kvorum member add` prints."""
 
 import json
+import os
 import re
 
 from kvorum.client import Client
@@ -60,3 +61,13 @@ async def test_new_member_audits_who_deletes_a_prefix(tmp_path):
     lines = (tmp_path / "m2.log").read_text().splitlines()
     [line] = [one for one in lines if '"revision":3,' in one and '"delete"' in one]
     assert json.loads(line)["keys"] == [{"delete": "/config/", "range_end": "/config0"}]
+
+
+def test_unit_gets_no_audit_log_that_it_could_not_open(tmp_path):
+    flags = [f"--audit-log={os.path.relpath(tmp_path / 'audit.log')}"]
+    with start_cluster(["kvorum"], flags=flags) as cluster, background_runs(tmp_path) as begin:
+        words = "member", "add", "m2", f"--peer-url=http://127.0.0.1:{free_port()}"
+        run = begin(*words, "--start=systemd", f"--endpoints={cluster.endpoints[0]}")
+        assert run.wait_for_output("waiting for it to start"), run.text
+        assert re.search(r"not copied.* --audit-log", run.text)
+        assert "audit.log" not in run.text

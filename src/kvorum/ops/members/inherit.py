@@ -125,7 +125,7 @@ def inherit_monitoring(
     for name in (*names, *_AUDIT) if of_kvorum else names:
         values = {flags.get(name) or "" for _, flags in members}
         if name == METRICS_URLS:
-            values = {_readdress(value, new) for value in values}
+            values = {_readdress(flags.get(name) or "", one, new) for one, flags in members}
         elif name == _AUDIT[0] and not len(values) == 1 < len(members):
             values = {_rename(flags.get(name) or "", one, new) for one, flags in members}
         if len(values) == 1 and (value := values.pop()):
@@ -135,13 +135,19 @@ def inherit_monitoring(
     return inherited
 
 
-def _readdress(urls: str, new: NewMember) -> str:
-    """Replace a member's own addresses in its listen URLs. Loopback and wildcards stay."""
-    host = urlsplit((*new.client_urls, *new.peer_urls)[0]).hostname or ""
+def _readdress(urls: str, old: MemberView, new: NewMember) -> str:
+    """Replace a member's own addresses in its listen URLs. Loopback and wildcards stay.
+
+    An address on the peers' network stays on it: metrics need no login.
+    """
+    peer_hosts = {urlsplit(url).hostname for url in old.peer_urls}
+    peer_hosts -= {urlsplit(url).hostname for url in old.client_urls}
     moved = []
     for url in filter(None, urls.split(",")):
         parts = urlsplit(url)
         if parts.hostname not in _EVERY_MACHINE and parts.scheme in {"http", "https"}:
+            own = new.peer_urls if parts.hostname in peer_hosts else new.client_urls
+            host = urlsplit((own or new.peer_urls)[0]).hostname or ""
             moved.append(listen_urls([f"{parts.scheme}://{join_host_port(host, parts.port or 0)}"]))
         else:
             moved.append(url)

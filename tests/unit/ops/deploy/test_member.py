@@ -180,3 +180,19 @@ def test_every_form_creates_the_directory_of_the_audit_log() -> None:
     assert spec.text("command").startswith("mkdir -p -- '/var/log/a b'\netcd ")
     assert '"/var/log/a b" \\\n    etcd\n' in spec.text("systemd").partition("ExecStartPre=+")[2]
     assert "path: /var/log/a b\n      type: DirectoryOrCreate" in spec.text("pod")
+
+
+@pytest.mark.parametrize("network", ["10.0.0", "192.0.2"])
+def test_metrics_url_stays_on_the_network_of_the_peers_or_of_the_clients(network: str) -> None:
+    def urls(number: int) -> tuple[tuple[str], tuple[str]]:
+        return (f"http://10.0.0.{number}:2380",), (f"http://192.0.2.{number}:2379",)
+
+    running = [
+        (
+            MemberView(n, f"m{n}", *urls(n), is_learner=False),
+            ["etcd", f"--listen-metrics-urls=http://{network}.{n}:2381"],
+        )
+        for n in (1, 2)
+    ]
+    flags = inherit_monitoring(running, NewMember("m9", *urls(9)), of_kvorum=True)
+    assert flags == {"listen-metrics-urls": f"http://{network}.9:2381"}
