@@ -142,3 +142,14 @@ def test_text_shows_control_characters(site: Site) -> None:
     text = site.root.call("value", key=KEY, format="text")["text"]
     assert text == "a\\u000db\\u202ec\\u001b\r\n"
     site.etcd.delete(KEY)
+
+
+def test_no_format_lets_a_value_reorder_its_digits(site: Site) -> None:
+    data = {"amount": "\u202e1200", "lines": "a\n\u20671\n", "\u200f": "\\"}
+    document = {"kind": "Order", "metadata": {"uid": "1"}, "data": data}
+    site.etcd.put(KEY, json.dumps(document, ensure_ascii=False))
+    for form in ("kubernetes", "json", "yaml", "text"):
+        text = site.root.call("value", key=KEY, format=form)["text"]
+        assert text.isascii(), form
+        assert yaml.safe_load(text) == document, form
+    site.etcd.delete(KEY)

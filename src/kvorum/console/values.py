@@ -8,6 +8,7 @@ from typing import Any
 
 from kvorum.ops.deploy.pods import as_yaml
 from kvorum.ops.exact_json import read_json
+from kvorum.ops.invisible import CONTROL, visible
 from kvorum.ops.json_yaml import json_as_yaml
 from kvorum.ops.keys.kubernetes import ENCRYPTED, decode, is_secret, parse_object, to_serializable
 from kvorum.ops.keys.kubernetes_schema import MAGIC
@@ -18,10 +19,6 @@ INDENTS_MAX = 40
 _PRINTABLE = bytes(byte if 32 <= byte < 127 else ord(".") for byte in range(256))
 _ROOTS = (b"/registry/", b"/kubernetes.io/")
 _SECRETS_PREFIXES = tuple(root + b"secrets/" for root in _ROOTS)
-_CONTROL = re.compile(r"[\x00-\x08\x0b\x0c\x0e-\x1f\x7f-\x9f]")
-_INVISIBLE = re.compile(
-    rf"{_CONTROL.pattern}|\r(?!\n)|[\u061c\u200e\u200f\u202a-\u202e\u2066-\u2069]"
-)
 _JSON_TOKEN = re.compile(r'"(?:[^"\\]+|\\.)*+"|\[\s*\]|\{\s*\}|[][{},:]|[^][{},:"\s]+')
 
 
@@ -55,11 +52,6 @@ def _decoded(data: bytes) -> str | None:
         return None
 
 
-def _visible(text: str) -> str:
-    """Escape what a browser would hide, or reorder the text for. JSON reads the escapes too."""
-    return _INVISIBLE.sub(lambda match: f"\\u{ord(match[0]):04x}", text)
-
-
 def indented(document: str) -> str:
     """Indent valid JSON. Parsing it instead would round numbers and drop duplicate names."""
     parts, depth = [], 0
@@ -91,7 +83,7 @@ class Value:
         if self._json is not None:
             formats += ["json", "yaml"]
         text = _decoded(self.data)
-        is_text = text is not None and not _CONTROL.search(text)
+        is_text = text is not None and not CONTROL.search(text)
         return formats + (["text", "hex"] if is_text else ["hex", "text"])
 
     @cached_property
@@ -110,11 +102,11 @@ class Value:
             document = to_serializable(decode(self.data), secrets=self._reveal)
             return as_yaml(document, allow_unicode=True)
         if form == "json":
-            return _visible(indented(self.data.decode()))
+            return visible(indented(self.data.decode()))
         if form == "yaml":
             return json_as_yaml(self.data.decode())
         if form == "text":
-            return _visible(self.data.decode(errors="backslashreplace"))
+            return visible(self.data.decode(errors="backslashreplace"))
         rows = ((at, self.data[at : at + 16]) for at in range(0, len(self.data), 16))
         return "\n".join(
             f"{at:08x}  {row.hex(' '):47}  {row.translate(_PRINTABLE).decode()}" for at, row in rows

@@ -10,6 +10,7 @@ from kvorum.errors import ConfigError
 from kvorum.ops.command_line import flags_of
 from kvorum.ops.deploy.paths import flag_paths, has_remote_store
 from kvorum.ops.exact_json import Number
+from kvorum.ops.invisible import INVISIBLE, visible
 
 KUBEADM_PKI = "/etc/kubernetes/pki/etcd"
 NAMESPACE = "kube-system"
@@ -42,7 +43,8 @@ def as_yaml(document: Document, *, allow_unicode: bool = False) -> str:
     class Dumper(yaml.SafeDumper):
         def represent_str(self, data: str) -> yaml.ScalarNode:
             style = "|" if "\n" in data else "'" if _NO_STRING_IN_GO.fullmatch(data) else None
-            if re.search("[\x85\u2028\u2029]", data):  # unescaped, YAML takes them for line breaks
+            # Only this style has escapes. Unescaped, YAML takes these two for line breaks.
+            if INVISIBLE.search(data) or re.search("[\u2028\u2029]", data):
                 style = '"'
             return self.represent_scalar("tag:yaml.org,2002:str", str(data), style)
 
@@ -53,7 +55,7 @@ def as_yaml(document: Document, *, allow_unicode: bool = False) -> str:
     Dumper.add_multi_representer(str, Dumper.represent_str)
     Dumper.add_representer(str, Dumper.represent_str)
     Dumper.add_representer(Number, Dumper.represent_number)
-    return str(
+    return visible(
         yaml.dump(
             document, Dumper=Dumper, sort_keys=False, width=1_000, allow_unicode=allow_unicode
         )
