@@ -37,7 +37,7 @@ def test_restore_command_restores_the_chosen_revision(site: Site, tmp_path: Path
     latest = [site.root.call("restore-command", point=point) for point in ("", "latest")]
     assert latest[0] == latest[1]
     time = site.root.call("backups")["backups"][0]["time"]
-    for point in (str(site.gap - 1), time):
+    for point in (str(site.gap - 1), time, f"--to-revision={site.gap - 1}", f"--to-time={time}"):
         words = shlex.split(site.root.call("restore-command", point=point)["command"])
         done = kvorum(*words[1:], f"--data-dir={tmp_path / 'new'}", "--dry-run", "--output=json")
         assert json.loads(done.stdout)["revision"] == site.gap - 1

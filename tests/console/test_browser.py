@@ -219,6 +219,7 @@ def check_own_backup(tab: Tab, cluster: Cluster, flags: list[str], store: Path) 
     assert kvorum("backup", "--once", *flags).returncode == 0
     tab.page.clock.fast_forward(15_000)
     tab.sees(".verdict.ok", re.compile("^Protected.*the latest revision is backed up.Restorable"))
+    tab.sees(".verdict.ok", re.compile("but not their contents. kvorum backup --verify --store="))
     check_refusal(tab, store)
     path = max(store.glob("*/manifest.json"))
     [snapshot] = path.parent.glob("full.db*")
@@ -228,9 +229,14 @@ def check_own_backup(tab: Tab, cluster: Cluster, flags: list[str], store: Path) 
     moved.rename(snapshot)
     manifest = json.loads(path.read_text())
     path.write_text(json.dumps(manifest | {"time_ms": manifest["time_ms"] - 2 * 3600_000}))
+    tab.page.clock.fast_forward(15_000)
+    tab.sees(".verdict.ok", "2 hours ago; the latest revision is backed up")
     with Etcd(cluster.endpoints, timeout_s=60) as etcd:
         etcd.put("/after", "the backup")
     tab.page.clock.fast_forward(15_000)
+    tab.sees(".verdict", "1 newer revision is not")
+    tab.lists(".verdict h2", ["Protected, except for the last minute"])
+    tab.page.clock.fast_forward(45_000)
     tab.sees(".verdict.warning", re.compile("are behind.*2 hours ago; 1 newer revision is not"))
 
 

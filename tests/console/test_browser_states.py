@@ -182,3 +182,21 @@ def test_views_follow_a_revoke_and_a_grant(tab: Tab, kind: str) -> None:
         expect(tab.page.locator(".hole")).to_have_count(3)
         etcd.put("/new/key", "granted")
         tab.sees(".events", "granted")
+
+
+@pytest.mark.extended
+def test_open_pages_notice_that_the_database_fills(tab: Tab) -> None:
+    with ExitStack() as stack:
+        flags = ["--quota-backend-bytes=5000000"]
+        cluster = stack.enter_context(start_cluster(["stock3.6"], flags=flags))
+        etcd = stack.enter_context(Etcd(cluster.endpoints, timeout_s=60))
+        console = stack.enter_context(start_console(f"--endpoints={cluster.endpoints[0]}"))
+        tab.open(console, "cluster")
+        tab.sees("main", "no warning")
+        space = open_view(tab, console, "space")
+        stack.callback(space.page.close)
+        space.sees(".progress", re.compile(r"^0 keys.*Measured"))
+        for number in range(42):
+            etcd.put(f"/big/{number}", "v" * 100_000)
+        tab.sees("tr:has(.badge.warning)", "quota")
+        space.sees(".named", "/big/")

@@ -120,6 +120,7 @@ async def _coverage(call: Call, lineages: list[Lineage]) -> Document:
 async def restore_command(call: Call) -> Documents:
     """Return the command that restores `point`: a revision, a time, `latest` or nothing."""
     point, lineage = call.text("point").strip().removesuffix("UTC").rstrip(), call.text("lineage")
+    point = point.removeprefix("--to-time=").removeprefix("--to-revision=")  # as errors name it
     point = "" if point.lower() == "latest" else point
     revision = int(point) if point.isdecimal() and len(point) < 20 else None
     time_ms = parse_time(point) if point and revision is None else None
