@@ -10,12 +10,13 @@ from dataclasses import dataclass, field, replace
 from typing import Final
 
 from kvorum.client import Client
-from kvorum.errors import CompactedError
+from kvorum.errors import CompactedError, WireError
 from kvorum.ops.cluster_status import ClusterView, MemberView
 from kvorum.ops.verify.comparison import Comparison, read_hash
 from kvorum.ops.verify.inventory import AUTH_REVISION, LEASE
 from kvorum.ops.verify.key_digest import KeyDigest, read_digest
 from kvorum.ops.verify.verdict import SAME, Verdict
+from kvorum.proto.alarms import DATABASE_DAMAGED
 
 HASH_S_MAX: Final = 600.0
 UNEXPLAINED: Final = Verdict.unknown(
@@ -126,6 +127,21 @@ async def compare_keys(
     now: ClusterBaseline,
 ) -> Verdict:
     """Return whether `member`, in the state `now`, has the keys of `before`. Raises WireError."""
+    try:
+        return await _compare_keys(client, view, member, before, now)
+    except WireError as error:
+        if error.message != DATABASE_DAMAGED:
+            raise
+        return Verdict.diverged(f"the database of {member.label} is damaged")
+
+
+async def _compare_keys(
+    client: Client,
+    view: ClusterView,
+    member: MemberView,
+    before: ClusterBaseline,
+    now: ClusterBaseline,
+) -> Verdict:
     # If the revision went back, the keys of today show what is missing.
     revision = min(before.revision, now.revision)
     found = await read_hash(client, view, member, revision, HASH_S_MAX)
