@@ -255,7 +255,7 @@ def test_snapshot_transfer_restarts_after_interruption(kinds: tuple[str, ...]) -
 def test_snapshot_transfer_with_corruption_is_discarded(kinds: tuple[str, ...]) -> None:
     """Where the damage can be noticed: in the message, in the pages' own heads, by a missing end.
 
-    bbolt has no checksums of the data, so a flipped bit in a value cannot be.
+    Stock etcd neither writes nor checks checksums, so there a flipped bit in a value cannot be.
     """
     with start_cluster(kinds, flags_of=flags_of, proxied=True) as cluster:
         with_big_database(cluster)

@@ -29,7 +29,7 @@ def draw(image: Image, rng: Random, sector_bytes: int, *, spares_wal: bool = Fal
     path = rng.choice((paths[-1], rng.choice(paths)))
     content, is_segment = image[path], path.endswith(".wal")
     is_last_segment = is_segment and path == paths[-1]
-    # The database has no checksums, and nothing says that a WAL had one more segment.
+    # Damaged rows have tests of their own, and nothing says that a WAL had one more segment.
     if path.endswith("db") or not content or (not is_last_segment and rng.random() < 0.4):
         del image[path]
         return f"loses {path}"

@@ -1,6 +1,6 @@
 """Mistakes in the members' TLS files and settings, which their open connections hide.
 
-Kvorum tells of its own in metrics. Of a stock member, there are only its settings, and the
+A Kvorum member reports them in its metrics. A stock member shows only its settings, and the
 certificate that it presents.
 """
 
