@@ -1,7 +1,5 @@
 """What the benchmarks' command lines share: checked arguments, and an exit that cleans up."""
 
-from __future__ import annotations
-
 import argparse
 import shlex
 import shutil

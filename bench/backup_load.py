@@ -6,8 +6,6 @@ Two members take 500 puts a second each, at the same time; one of them has the s
 whatever else the machine does weighs on both. The full backups are not counted, only the changes.
 """
 
-from __future__ import annotations
-
 import math
 import statistics
 import sys

@@ -6,8 +6,6 @@ The source is a member of stock 3.6 with incompressible values of 2 KiB, compact
 is. Memory is the peak of anonymous pages, sampled every 20 ms: mapped files are page cache.
 """
 
-from __future__ import annotations
-
 import contextlib
 import os
 import shutil

@@ -1,7 +1,5 @@
 """The charts of `bench.scale` and of the README."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import matplotlib as mpl

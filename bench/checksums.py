@@ -4,8 +4,6 @@ BEFORE is the `etcd` of 0.9.0, which has neither. A VM's speed drifts within sec
 programs get the same load at the same time where that is possible.
 """
 
-from __future__ import annotations
-
 import argparse
 import os
 import shlex

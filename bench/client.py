@@ -6,8 +6,6 @@ Each client runs in a process of its own, and the clients alternate within a rou
 `make stock36`, `make interop` and `pip install etcd3aio etcd-client-py`. Values have 100 bytes.
 """
 
-from __future__ import annotations
-
 import ast
 import asyncio
 import itertools

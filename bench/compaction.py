@@ -7,8 +7,6 @@ the start of the previous period. The latency is that of 100 further puts a seco
 compaction runs. The servers are those of `bench.production`.
 """
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import statistics

@@ -13,8 +13,6 @@ where keys are dense. What that costs, once, shows as the slowest put meanwhile.
 Last, a new console searches the names of 100,000 keys on an idle member, 20 ms away.
 """
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import json

@@ -1,7 +1,5 @@
 """A snapshot file of any size, written without a server, for `bench.large_database`."""
 
-from __future__ import annotations
-
 import hashlib
 import random
 from collections.abc import Callable, Iterator, Sequence

@@ -7,8 +7,6 @@ history compacted. A size with the prefix `kubernetes:` is that of the Pods in t
 `bench.kubernetes_mix` instead. The servers are those of `bench.production`.
 """
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import tempfile

@@ -5,8 +5,6 @@
 The servers are those of `bench.production`. Each stands for the `etcdctl` beside its `etcd`.
 """
 
-from __future__ import annotations
-
 import argparse
 import compileall
 import os

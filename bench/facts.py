@@ -1,7 +1,5 @@
 """What a reader must know to judge a result: machine, versions, load. No host names, no paths."""
 
-from __future__ import annotations
-
 import datetime
 import os
 import platform

@@ -6,8 +6,6 @@ With `--puts`, also a restart after that many small puts and a clean stop. The s
 `bench.production`, and take turns.
 """
 
-from __future__ import annotations
-
 import argparse
 import tempfile
 import time

@@ -1,7 +1,5 @@
 """The CPU time of a member's full garbage collection, as its state grows after the start."""
 
-from __future__ import annotations
-
 import asyncio
 import gc
 import statistics

@@ -8,8 +8,6 @@ are cores enough it is what bounds the server: 1,000,000 µs through it are its 
 (Go moves work between threads, so with stock it says little.)
 """
 
-from __future__ import annotations
-
 import os
 import re
 import shutil

@@ -1,7 +1,5 @@
 """Where Kvorum's time goes under a job, sampled from outside with py-spy."""
 
-from __future__ import annotations
-
 import shutil
 import signal
 import subprocess

@@ -4,8 +4,6 @@ Members probe each other every 4 s, so choose a multiple of that for `--seconds`
 dial anew once a minute, which a shorter run leaves out.
 """
 
-from __future__ import annotations
-
 import argparse
 import time
 from pathlib import Path

@@ -5,8 +5,6 @@ an empty directory each; the jobs of the filled store share one server, one afte
 filling it takes longer than they do.
 """
 
-from __future__ import annotations
-
 import asyncio
 import time
 from collections.abc import Callable

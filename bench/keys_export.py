@@ -5,8 +5,6 @@
 The member is stock 3.6, and each value has 200 bytes of text.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import sys

@@ -1,7 +1,5 @@
 """A model of a Kubernetes cluster's writes, with the rates and sizes of docs/sizing.md."""
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Iterator
 from itertools import chain

@@ -5,8 +5,6 @@ disk. Memory is the peak of anonymous pages, sampled every 50 ms, of the process
 mapped files are page cache. Meanwhile 100 puts/s go to the member, timed from when they are due.
 """
 
-from __future__ import annotations
-
 import argparse
 import os
 import shlex

@@ -5,8 +5,6 @@
 The store is a directory with 365 backups. The view's time is the best of five.
 """
 
-from __future__ import annotations
-
 import os
 import sys
 import tempfile

@@ -1,7 +1,5 @@
 """The load generator: a Go program in `loadgen/`, built once for each state of its sources."""
 
-from __future__ import annotations
-
 import hashlib
 import json
 import os

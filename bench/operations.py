@@ -10,8 +10,6 @@ once they have grown, because Go reuses memory before it returns it.
 A command that would wait for an operator is interrupted there, and a replay soon after its warning.
 """
 
-from __future__ import annotations
-
 import argparse
 import os
 import re

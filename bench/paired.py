@@ -4,8 +4,6 @@ Each argument is an `etcd` program. Both clusters run at once and take short loa
 the machine's drift cancels out. That resolves differences of a few percent.
 """
 
-from __future__ import annotations
-
 import argparse
 import os
 import statistics

@@ -3,8 +3,6 @@
 The servers alternate, each round on new directories.
 """
 
-from __future__ import annotations
-
 import argparse
 import json
 import operator

@@ -5,8 +5,6 @@ the binomial distribution says how many rounds to drop at each end, as in a sign
 latencies, whose outliers would dominate an interval around the mean.
 """
 
-from __future__ import annotations
-
 import math
 import statistics
 from collections.abc import Sequence

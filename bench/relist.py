@@ -5,8 +5,6 @@
 The servers are those of `bench.production`. RangeStream is measured on those that report 3.7.
 """
 
-from __future__ import annotations
-
 import argparse
 import json
 import os

@@ -1,7 +1,5 @@
 """Every round of a benchmark: the result file, and its table."""
 
-from __future__ import annotations
-
 import json
 import math
 import statistics

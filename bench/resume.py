@@ -5,8 +5,6 @@
 The servers are those of `bench.production`.
 """
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import os

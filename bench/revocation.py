@@ -8,8 +8,6 @@ millisecond. Its longest read is the stall. On a busy machine, go by the CPU tim
 event loop has used during one read.
 """
 
-from __future__ import annotations
-
 import argparse
 import tempfile
 from contextlib import ExitStack

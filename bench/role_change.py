@@ -8,8 +8,6 @@ Its longest read is the stall. On a busy machine, go by the CPU time that the me
 has used during one read.
 """
 
-from __future__ import annotations
-
 import argparse
 import time
 from contextlib import ExitStack, closing

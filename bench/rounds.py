@@ -1,7 +1,5 @@
 """Measures several servers in alternating rounds, so that the machine's drift cancels out."""
 
-from __future__ import annotations
-
 import argparse
 import sys
 from collections.abc import Callable, Mapping

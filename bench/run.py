@@ -1,7 +1,5 @@
 """Run Kvorum and stock etcd 3.5 alternately and print their ratios: `python -m bench.run`."""
 
-from __future__ import annotations
-
 import argparse
 import itertools
 import shlex

@@ -10,8 +10,6 @@ together: on a busy machine this says more than the clock does. A line that is n
 its reason in docs/internals/performance.md.
 """
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import os

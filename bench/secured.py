@@ -1,7 +1,5 @@
 """TLS for both servers and the load generator: `python -m bench.run --tls`."""
 
-from __future__ import annotations
-
 import tempfile
 from collections.abc import Iterator
 from contextlib import contextmanager

@@ -7,8 +7,6 @@ Each row is one cluster with a round trip of 2 ms and default flags, and three t
 The exit code is 1 if Kvorum has a kind of failure that stock does not have with the same disks.
 """
 
-from __future__ import annotations
-
 import argparse
 import itertools
 import math

@@ -9,8 +9,6 @@ Then the smallest store gets a day of generated segments, with 18 writes a secon
 in the directory, and in an S3 bucket that answers each request after 30 ms.
 """
 
-from __future__ import annotations
-
 import asyncio
 import json
 import os

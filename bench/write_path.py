@@ -5,8 +5,6 @@ when each proposal passes a few functions. They share one monotonic clock, so th
 three give the steps of each write. The table has means, because those add up.
 """
 
-from __future__ import annotations
-
 import argparse
 import runpy
 import shlex

@@ -1,7 +1,5 @@
 """Build hook of `kvorum-client`: takes its files from Kvorum's source, without a second copy."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import Any
 

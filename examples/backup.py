@@ -5,8 +5,6 @@
 Restore it with `kvorum restore --store=FILE`. `etcd-backup.sh` also encrypts.
 """
 
-from __future__ import annotations
-
 import asyncio
 import hashlib
 import os

@@ -5,8 +5,6 @@
 The data stays in DATA_DIR.
 """
 
-from __future__ import annotations
-
 import asyncio
 import signal
 import sys

@@ -7,8 +7,6 @@ compacted, as after a long disconnect, it lists the keys again and reports the d
 `etcd.cache(prefix)` keeps such a copy for you.
 """
 
-from __future__ import annotations
-
 import asyncio
 import os
 import sys

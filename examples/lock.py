@@ -8,8 +8,6 @@ A paused holder can lose the lock when its lease expires. So each write is guard
 raises `LockLostError` instead of overwriting the next holder's.
 """
 
-from __future__ import annotations
-
 import os
 import sys
 

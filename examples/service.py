@@ -5,8 +5,6 @@
 Start it several times with different names, and stop or kill the members and the services.
 """
 
-from __future__ import annotations
-
 import os
 import signal
 import sys

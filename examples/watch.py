@@ -6,8 +6,6 @@ The client resumes the watch on another member, and delivers each event once and
 program fails if events were compacted during a disconnect; `list_and_watch.py` handles that.
 """
 
-from __future__ import annotations
-
 import os
 import sys
 

@@ -4,8 +4,6 @@ Installers do not count the owners of a file. So two distributions of one enviro
 none, or removing one of them would break the other.
 """
 
-from __future__ import annotations
-
 import tomllib
 from pathlib import Path
 from typing import Any

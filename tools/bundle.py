@@ -6,8 +6,6 @@ Run it with the Python of the Makefile's toolchain, whose version the archive ge
 conda-forge's CPython, the locked dependencies as manylinux wheels, and WHEEL.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import platform

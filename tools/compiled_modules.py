@@ -3,8 +3,6 @@
 Their source is in the wheel too: tracebacks show it.
 """
 
-from __future__ import annotations
-
 import os
 import shutil
 import subprocess

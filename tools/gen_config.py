@@ -4,8 +4,6 @@ python tools/gen_config.py            write them
 python tools/gen_config.py --check    exit 1 if the page differs from what would be written
 """
 
-from __future__ import annotations
-
 import re
 import sys
 from collections.abc import Iterable

@@ -4,8 +4,6 @@ Links are written relative to the repository, so they also work in a checkout. A
 docs/ pulls its target into the site, under repository/.
 """
 
-from __future__ import annotations
-
 import html
 import posixpath
 import re

@@ -7,8 +7,6 @@ come from their `.proto` files, JSON names from their struct tags. The result is
 the samples in `k8s.io/api`, which have every field of every kind as protobuf and as JSON.
 """
 
-from __future__ import annotations
-
 import json
 import re
 import subprocess

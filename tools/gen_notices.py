@@ -4,8 +4,6 @@ It has the notices of the libraries inside the archive's packages, which those d
 when `make lock` has changed a package of `BUNDLED`. It needs Debian 12, micromamba and rustup.
 """
 
-from __future__ import annotations
-
 import html
 import json
 import re

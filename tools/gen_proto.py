@@ -7,8 +7,6 @@ Needs grpcio-tools (in the `dev` extra). The generated modules hold only a descr
 are built at import by `kvorum.proto.pool`, in a pool of our own.
 """
 
-from __future__ import annotations
-
 import sys
 import tempfile
 from pathlib import Path

@@ -7,8 +7,6 @@ of `kvorum deploy Containerfile`, for this machine's architecture. The variable 
 repository, to which GitHub's registry then links the image.
 """
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys

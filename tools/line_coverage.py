@@ -7,8 +7,6 @@ coverage.py writes the report, but does not measure: it saves its data at exit, 
 most members with SIGKILL. Here every process sets a byte per line in one shared memory map.
 """
 
-from __future__ import annotations
-
 import mmap
 import os
 import sys

@@ -7,8 +7,6 @@ The lock is a requirements file for Linux on any architecture, with one line per
 comment names the groups that need the package: `runtime`, `build`, or an extra.
 """
 
-from __future__ import annotations
-
 import re
 import subprocess
 import sys

@@ -1,7 +1,5 @@
 """Print each run-time dependency of pyproject.toml, pinned to its lowest declared version."""
 
-from __future__ import annotations
-
 import re
 import sys
 import tomllib

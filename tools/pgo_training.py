@@ -4,8 +4,6 @@ Three embedded members get the requests of API servers. They share this process,
 is written at exit, and a member's own process ends by a signal.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import socket

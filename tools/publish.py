@@ -10,8 +10,6 @@ overwritten: nodes that have pulled it would run other code than the rest.
 It needs skopeo and helm, logged in to the registry. The variable SOURCE_URL names the repository.
 """
 
-from __future__ import annotations
-
 import argparse
 import gzip
 import hashlib

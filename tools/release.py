@@ -7,8 +7,6 @@ use the archive's. `kvorum-testing` has only a wheel, whose fixtures run a test.
 The variable SOURCE_URL names the repository, for the packages' links.
 """
 
-from __future__ import annotations
-
 import os
 import shutil
 import socket

@@ -3,8 +3,6 @@
 It ends with the time of each, and the lines in which pytest and make have named a failure.
 """
 
-from __future__ import annotations
-
 import re
 import select
 import subprocess

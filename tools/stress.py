@@ -3,8 +3,6 @@
 Each round has the next seed. All rounds run, so that the end shows how often the tests fail.
 """
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys

@@ -3,8 +3,6 @@
 The servers are those of `bench.production`. They take each row in turn, in alternating order.
 """
 
-from __future__ import annotations
-
 import argparse
 import itertools
 import resource

@@ -1,7 +1,5 @@
 """The load generator's `crowd` job, and its counters."""
 
-from __future__ import annotations
-
 import json
 import math
 import subprocess

@@ -4,8 +4,6 @@ Each cell crosses a background with a disturbance, on a new cluster. One followe
 background. The clients use that follower too, or move to it when their own member dies.
 """
 
-from __future__ import annotations
-
 import argparse
 import time
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """Measures the members' CPU time and memory across restarts, and limits their CPU time."""
 
-from __future__ import annotations
-
 import signal
 import threading
 import time

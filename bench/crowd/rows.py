@@ -1,7 +1,5 @@
 """The events and loads that are measured. A time that has run out is infinite."""
 
-from __future__ import annotations
-
 import argparse
 import math
 import time

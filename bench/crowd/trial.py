@@ -1,7 +1,5 @@
 """A new cluster for one row, the loads on it, and what they cost."""
 
-from __future__ import annotations
-
 import os
 import shlex
 import tempfile

@@ -5,8 +5,6 @@
 Without --archive, nothing is measured: the pages are written from the existing result files.
 """
 
-from __future__ import annotations
-
 import argparse
 import os
 import shlex

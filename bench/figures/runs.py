@@ -1,7 +1,5 @@
 """The runs whose results are in the repository, by the name of their file."""
 
-from __future__ import annotations
-
 from bench.arguments import ROOT
 from bench.loadgen import LoadError
 from bench.results import Result

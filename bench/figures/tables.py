@@ -1,7 +1,5 @@
 """The tables that pages have between `<!-- figures: NAME -->` and `<!-- end -->`."""
 
-from __future__ import annotations
-
 import math
 import os
 import re

@@ -5,8 +5,6 @@
 The server is one of `bench.production`'s, and stands for the programs beside its `etcd`.
 """
 
-from __future__ import annotations
-
 import argparse
 import compileall
 import re

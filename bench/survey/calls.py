@@ -1,7 +1,5 @@
 """Calls to a server over grpcio and HTTP, so that both sides get the same requests."""
 
-from __future__ import annotations
-
 import http.client
 import json
 from collections.abc import Callable, Iterable, Iterator

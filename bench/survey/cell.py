@@ -1,7 +1,5 @@
 """A cell of the survey: a piece of work, whose cost is compared between sides or between sizes."""
 
-from __future__ import annotations
-
 import statistics
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass

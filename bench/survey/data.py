@@ -1,7 +1,5 @@
 """The keys and values that cells share, and digests of their answers."""
 
-from __future__ import annotations
-
 import hashlib
 import json
 from base64 import b64encode

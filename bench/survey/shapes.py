@@ -1,7 +1,5 @@
 """Keys that are unlike the even ones of `data`: deep, wide, binary, hot and long."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Iterator
 from functools import cache

@@ -1,7 +1,5 @@
 """Kvorum or stock etcd: its programs, the processes that it starts, and what they have cost."""
 
-from __future__ import annotations
-
 import os
 import shlex
 import shutil

@@ -1,7 +1,5 @@
 """How to run one of Kvorum's modules in a child process."""
 
-from __future__ import annotations
-
 import os
 import sys
 

@@ -1,7 +1,5 @@
 """A member's clocks. Durations are monotonic; wall time is only for IDs and timestamps."""
 
-from __future__ import annotations
-
 import time
 
 monotonic_s = time.monotonic

@@ -1,7 +1,5 @@
 """The status codes of gRPC. Import `Code` from `kvorum.errors`."""
 
-from __future__ import annotations
-
 from enum import IntEnum
 
 

@@ -5,8 +5,6 @@ Failures are `OSError`s with the text that Go's package net would give, which op
 Source: RFC 8305 (Happy Eyeballs).
 """
 
-from __future__ import annotations
-
 import asyncio
 import os
 import socket

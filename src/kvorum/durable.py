@@ -1,7 +1,5 @@
 """File operations: directory fsync and lock, atomic replace, and the deletion of obsolete files."""
 
-from __future__ import annotations
-
 import errno
 import os
 import sys

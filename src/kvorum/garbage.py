@@ -4,8 +4,6 @@ Python starts a collection by the number of new objects, so a few unreachable on
 number of bytes for ever. Requests leave no reference cycles; this limits the harm of one that does.
 """
 
-from __future__ import annotations
-
 import gc
 import mmap
 import os

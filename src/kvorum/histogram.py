@@ -3,8 +3,6 @@
 Made for the request path: `observe` takes 0.15 to 0.2 µs (CPython 3.11) and allocates nothing.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_left
 from collections.abc import Sequence
 from itertools import accumulate

@@ -11,8 +11,6 @@ every path from a `PinnedDirectory`. Such a path prints as its name, but differs
 Without `/proc`, the path is the absolute name, and only the second rule protects it.
 """
 
-from __future__ import annotations
-
 import errno
 import os
 import re

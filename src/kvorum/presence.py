@@ -4,8 +4,6 @@
 enter, or a failing disk, would then be reported as missing data. These raise the OSError instead.
 """
 
-from __future__ import annotations
-
 import stat
 from pathlib import Path
 

@@ -7,8 +7,6 @@ stop at the first matching line of the hosts file, so those two are looked up he
 Source: Go net (hosts.go, dnsclient.go, dnsclient_unix.go).
 """
 
-from __future__ import annotations
-
 import re
 import socket
 import sys

@@ -1,7 +1,5 @@
 """Shutdowns that complete although their caller is cancelled."""
 
-from __future__ import annotations
-
 import asyncio
 import sys
 from collections.abc import Awaitable

@@ -4,8 +4,6 @@ A blocking call that waits for the network, such as a DNS lookup, cannot be canc
 pool it would hold up the calls behind it, and the exit of the process. So it gets a daemon thread.
 """
 
-from __future__ import annotations
-
 import os
 import sys
 from collections.abc import Callable, Hashable

@@ -1,7 +1,5 @@
 """Age a cluster, and exit with 1 if a member's use of any resource grows in the second half."""
 
-from __future__ import annotations
-
 import argparse
 import os
 import shutil

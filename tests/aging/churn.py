@@ -1,7 +1,5 @@
 """The load of the aging soak. Each round ends with as much live state as it began with."""
 
-from __future__ import annotations
-
 import itertools
 import ssl
 from collections import Counter, deque

@@ -1,7 +1,5 @@
 """The member processes of the aging soak, and what is measured of them."""
 
-from __future__ import annotations
-
 import os
 import re
 from collections.abc import Iterator

@@ -1,5 +1,3 @@
-from __future__ import annotations
-
 import pytest
 
 from tests.support.releases import FIRST_WITH_CHART, RELEASES

@@ -1,7 +1,5 @@
 """What the scenarios do to a release, and what they read from it."""
 
-from __future__ import annotations
-
 import json
 import re
 

@@ -3,8 +3,6 @@
 The times that are printed (`pytest -rP`) are the page's figures. No test depends on them.
 """
 
-from __future__ import annotations
-
 import compileall
 import itertools
 import json

@@ -1,7 +1,5 @@
 """The volumes and the ConfigMap of 0.4.0 open today."""
 
-from __future__ import annotations
-
 import json
 from dataclasses import replace
 

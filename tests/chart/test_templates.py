@@ -1,7 +1,5 @@
 """What `helm template` makes of the chart."""
 
-from __future__ import annotations
-
 import json
 import re
 import shutil

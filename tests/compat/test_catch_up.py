@@ -1,7 +1,5 @@
 """Released clients follow a catch-up, whose headers are below that of `created`."""
 
-from __future__ import annotations
-
 import asyncio
 from pathlib import Path
 

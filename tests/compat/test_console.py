@@ -1,7 +1,5 @@
 """A script gets from today's console what it got from that of the last release."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Iterator
 from pathlib import Path

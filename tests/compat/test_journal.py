@@ -1,7 +1,5 @@
 """Today's code takes over a rolling restart from the journal of a release that was killed."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from pathlib import Path
 

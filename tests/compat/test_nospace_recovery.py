@@ -1,7 +1,5 @@
 """Automatic recovery from NOSPACE in the middle of a rolling upgrade."""
 
-from __future__ import annotations
-
 from kvorum.client import Client
 from kvorum.server.maintenance import nospace
 from tests.support.embed.clusters import member_of, new_url

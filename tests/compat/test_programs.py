@@ -1,7 +1,5 @@
 """The programs that the last release shows in its README, docs and examples run on today's code."""
 
-from __future__ import annotations
-
 import re
 import textwrap
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """Nothing public is removed by accident: Python names and arguments, flags, routes and metrics."""
 
-from __future__ import annotations
-
 import pytest
 from tools.public_api import find_breaks, parse_interface
 

@@ -1,7 +1,5 @@
 """Members of an earlier release, and today's, in one cluster."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

@@ -1,7 +1,5 @@
 """What each release has stored opens whole in today's code."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import json

@@ -1,7 +1,5 @@
 """`kvorum upgrade check` finds the settings of a 0.8.0 member that this release does not take."""
 
-from __future__ import annotations
-
 import sys
 from pathlib import Path
 

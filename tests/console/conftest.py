@@ -1,7 +1,5 @@
 """One member of each kind for all tests here, with TLS and RBAC."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Iterator
 from contextlib import ExitStack

@@ -1,7 +1,5 @@
 """Running the commands that the console shows, as a user who pastes them into a shell."""
 
-from __future__ import annotations
-
 import shlex
 
 from tests.support.ops_cli import KVORUM

@@ -1,7 +1,5 @@
 """A Chromium tab. Its fixtures are per module: Playwright occupies the thread's event loop."""
 
-from __future__ import annotations
-
 import re
 import shutil
 from collections.abc import Callable, Iterator

@@ -1,7 +1,5 @@
 """The console's HTTP API: who is answered, the limits, and guarded writes."""
 
-from __future__ import annotations
-
 import json
 from concurrent.futures import ThreadPoolExecutor
 from random import Random

@@ -1,7 +1,5 @@
 """Diffs and the History list show what has changed, and name only a known writer."""
 
-from __future__ import annotations
-
 import json
 from random import Random
 from typing import Any

@@ -1,7 +1,5 @@
 """The table of a prefix, undo commands, highlighting and previews, against models."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import os

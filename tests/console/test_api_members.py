@@ -1,7 +1,5 @@
 """What the console asks of a member: an old and full one, a busy one, and the wrong one."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import sys

@@ -1,7 +1,5 @@
 """The API of the views Cluster, Space and Backups."""
 
-from __future__ import annotations
-
 import json
 import re
 import shlex

@@ -1,7 +1,5 @@
 """Which clusters a page's witness, and the digest of its preview, accept."""
 
-from __future__ import annotations
-
 import shutil
 from collections.abc import Iterator
 from contextlib import closing

@@ -1,7 +1,5 @@
 """The page, Cluster, Space and Backups in Chromium, on stock etcd and on Kvorum."""
 
-from __future__ import annotations
-
 import json
 import re
 import shutil

@@ -1,7 +1,5 @@
 """The Keys view in Chromium, on stock etcd and on Kvorum."""
 
-from __future__ import annotations
-
 import json
 import re
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """What lists, health and backups claim, and that what they show can be typed back."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator
 from contextlib import closing

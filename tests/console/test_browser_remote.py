@@ -1,7 +1,5 @@
 """The page with a second cluster, a tunnel or a reverse proxy, and in a hidden tab."""
 
-from __future__ import annotations
-
 import re
 import socket
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """Every view in every state of a cluster: on an open page, after a reload, and in a new tab."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable
 from contextlib import ExitStack, suppress

@@ -1,7 +1,5 @@
 """Each kind of write in Chromium, when a reply is lost or the endpoint leads to a twin."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable, Iterator
 from contextlib import closing

@@ -1,7 +1,5 @@
 """Starting and stopping `kvorum console`."""
 
-from __future__ import annotations
-
 import json
 import subprocess
 import sys

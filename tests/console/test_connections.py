@@ -1,7 +1,5 @@
 """The console drops connections that are idle or too many, and no others."""
 
-from __future__ import annotations
-
 import asyncio
 import ssl
 from collections.abc import AsyncIterator, Awaitable, Callable

@@ -1,7 +1,5 @@
 """Clusters that have the same cluster and member IDs."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass

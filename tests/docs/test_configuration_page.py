@@ -1,7 +1,5 @@
 """docs/configuration.md holds every flag, gate and older name, as the program knows them."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 from kvorum.config.flags import FLAGS

@@ -1,7 +1,5 @@
 """The tests that docs/internals/etcd-fixes.md names exist."""
 
-from __future__ import annotations
-
 import re
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """Each program in `examples/` does what it says, also when members and programs die."""
 
-from __future__ import annotations
-
 import contextlib
 import json
 import signal

@@ -1,7 +1,5 @@
 """What sources and tests cite from docs/facts/ is there, and each promise has its test."""
 
-from __future__ import annotations
-
 import re
 from pathlib import Path
 

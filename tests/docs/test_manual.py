@@ -1,7 +1,5 @@
 """The manual's procedures have ordered parts and tested output; its promises name real tests."""
 
-from __future__ import annotations
-
 import os
 import re
 from pathlib import Path

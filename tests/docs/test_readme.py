@@ -1,7 +1,5 @@
 """What the README shows works, and the files that it names are there."""
 
-from __future__ import annotations
-
 import re
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """docs/commands.md and docs/metrics.md are what tools/gen_references.py generates."""
 
-from __future__ import annotations
-
 import shutil
 import subprocess
 import sys

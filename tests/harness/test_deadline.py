@@ -1,7 +1,5 @@
 """`deadline.py`, on small test files in processes of their own."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys

@@ -1,7 +1,5 @@
 """The proxy between members tells requests apart, also those that share a connection."""
 
-from __future__ import annotations
-
 import socket
 import threading
 import time

@@ -1,7 +1,5 @@
 """The plugin in `tiers.py`."""
 
-from __future__ import annotations
-
 import pytest
 
 from tests.support.network.namespace import NOT_HERE, NOT_ROOT

@@ -1,7 +1,5 @@
 """nginx and HAProxy as gRPC load balancers, each with its own configuration and a loopback port."""
 
-from __future__ import annotations
-
 import socket
 import subprocess
 from collections.abc import Iterator, Sequence

@@ -6,8 +6,6 @@ Two results of the same script are compared as they are: what must differ betwee
 sizes, lease ids, ports, log indexes) is replaced here by a name.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import re

@@ -7,8 +7,6 @@ In a command line `{ep}` is the server's address, `{dead}` an address where nobo
 `{name}` what an earlier step saved under that name.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from dataclasses import dataclass, field
 

@@ -3,8 +3,6 @@
 `SCRIPTS` need a fresh server each and nothing else. `AUTH` and `TLS` need one that was prepared.
 """
 
-from __future__ import annotations
-
 from tests.interop.etcdctl_steps import Script, Step
 from tests.interop.etcdctl_table_cluster import AUTH, AUTH_SETUP, DEAD, ENDPOINTS, TLS
 from tests.interop.etcdctl_table_globals import GLOBALS, LIMITS, NO_SPACE

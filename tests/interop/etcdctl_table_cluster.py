@@ -1,7 +1,5 @@
 """Scripts about endpoints, members, dead endpoints, users and TLS."""
 
-from __future__ import annotations
-
 from tests.interop.etcdctl_steps import (
     FORMATS,
     Script,

@@ -1,7 +1,5 @@
 """Scripts about global flags, variables, help, and limits."""
 
-from __future__ import annotations
-
 from tests.interop.etcdctl_steps import (
     Script,
     Step,

@@ -1,7 +1,5 @@
 """Scripts about keys: put, get, del, compaction, and values of every kind."""
 
-from __future__ import annotations
-
 from tests.interop.etcdctl_steps import (
     SIX_KEYS,
     Script,

@@ -1,7 +1,5 @@
 """Scripts about alarms, defragmentation, locks, elections, checks and mirrors."""
 
-from __future__ import annotations
-
 from tests.interop.etcdctl_steps import FORMATS, Script, Step, lines
 
 _SHORT = "--command-timeout=500ms --dial-timeout=400ms --endpoints {dead}"

@@ -1,7 +1,5 @@
 """Scripts about transactions."""
 
-from __future__ import annotations
-
 from tests.interop.etcdctl_steps import (
     FORMATS,
     SIX_KEYS,

@@ -1,7 +1,5 @@
 """Scripts about users, roles and authentication itself."""
 
-from __future__ import annotations
-
 from tests.interop.etcdctl_steps import FORMATS, Script, Step, in_all_formats, lines
 
 _AS_ROOT = "--user root:pw"

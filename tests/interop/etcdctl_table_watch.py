@@ -1,7 +1,5 @@
 """Scripts about watches and leases."""
 
-from __future__ import annotations
-
 from tests.interop.etcdctl_steps import (
     FORMATS,
     LEASE,

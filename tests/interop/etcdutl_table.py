@@ -7,8 +7,6 @@ Each run is one of both programs in a folder of its own with the same files:
     old         a data directory   empty      an empty file        folder     an empty folder
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from dataclasses import dataclass, field
 

@@ -1,7 +1,5 @@
 """Requests to the JSON gateway, and what they answer without what differs from run to run."""
 
-from __future__ import annotations
-
 import base64
 import http.client
 import re

@@ -1,7 +1,5 @@
 """What is asked of the gateways that are compared: every method, and every kind of refusal."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 
 from tests.interop.gateway_steps import Listen, Post, Step, b64

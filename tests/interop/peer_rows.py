@@ -5,8 +5,6 @@ of the member that is asked, `{other}` another member's, `{gone}` one that was r
 `{other_decimal}` and `{self_decimal}` in decimal.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass, field
 
 from kvorum.peer.buffer import block_of

@@ -1,7 +1,5 @@
 """Stock's verdict on some settings, and Kvorum's. Every URL is a free port of the loopback."""
 
-from __future__ import annotations
-
 import json
 import re
 import subprocess

@@ -5,8 +5,6 @@ The stock member has raft snapshots and truncated logs (`--snapshot-count=100`),
 put into it; then its directory goes round twice.
 """
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

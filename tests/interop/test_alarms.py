@@ -1,7 +1,5 @@
 """What an alarm forbids and what it leaves, request by request, beside stock 3.5."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import Any
 

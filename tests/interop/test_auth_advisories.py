@@ -5,8 +5,6 @@ release 3.5.1 has all these holes: with `KVORUM_TEST_SERVER` naming it, most of 
 with all advisories, and where each is tested, is in docs/internals/threat-model.md.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 import pytest

@@ -1,7 +1,5 @@
 """The common name of a client's certificate as its user, beside stock."""
 
-from __future__ import annotations
-
 import ssl
 from collections.abc import Iterator
 from contextlib import contextmanager

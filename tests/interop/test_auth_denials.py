@@ -1,7 +1,5 @@
 """The audit log has every denied read, and a follower forwards a JWT that it could not sign."""
 
-from __future__ import annotations
-
 import json
 from contextlib import closing
 from dataclasses import replace

@@ -3,8 +3,6 @@
 Two servers get the same some hundreds of random requests, some of them wrong.
 """
 
-from __future__ import annotations
-
 import re
 from pathlib import Path
 from random import Random

@@ -1,7 +1,5 @@
 """Faults of authentication that etcd has fixed. A docstring names the pull request."""
 
-from __future__ import annotations
-
 import json
 import re
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """Every method, for every kind of caller, beside stock: the same outcome, status and text."""
 
-from __future__ import annotations
-
 from functools import cache
 
 import pytest

@@ -1,7 +1,5 @@
 """Users, roles and what they permit go along: into directories, backups, and back."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

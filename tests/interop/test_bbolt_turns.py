@@ -1,7 +1,5 @@
 """The engine takes turns on one file with Go's bbolt, and with stock etcd."""
 
-from __future__ import annotations
-
 import json
 from base64 import b64decode, b64encode
 from contextlib import closing

@@ -3,8 +3,6 @@
 Each case is run with stock and with ours, on the same ports, beside the same running cluster.
 """
 
-from __future__ import annotations
-
 import json
 import re
 from pathlib import Path

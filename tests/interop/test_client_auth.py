@@ -3,8 +3,6 @@
 A member forgets the tokens of a user whose password is changed, and all of them when it restarts.
 """
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

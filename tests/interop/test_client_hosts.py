@@ -1,7 +1,5 @@
 """A module-level `Etcd` in gunicorn's workers and in a Jupyter kernel."""
 
-from __future__ import annotations
-
 import sys
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor

@@ -1,7 +1,5 @@
 """`Etcd` against each server version: directly, through nginx and through HAProxy."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor

@@ -1,7 +1,5 @@
 """Leadership, leases and versions in clusters of real processes."""
 
-from __future__ import annotations
-
 import json
 import threading
 from collections.abc import Iterator

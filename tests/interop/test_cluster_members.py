@@ -1,7 +1,5 @@
 """Members added, removed, promoted and moved: our etcdctl and our members beside stock's."""
 
-from __future__ import annotations
-
 import re
 
 import grpc

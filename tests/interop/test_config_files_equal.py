@@ -1,7 +1,5 @@
 """Configuration files as people and templates write them: stock 3.6's verdict and values."""
 
-from __future__ import annotations
-
 import json
 import uuid
 from collections import Counter

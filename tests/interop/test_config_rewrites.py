@@ -1,7 +1,5 @@
 """Kvorum reads values as people write them, and names exactly those that stock rejects."""
 
-from __future__ import annotations
-
 import json
 import subprocess
 from collections.abc import Iterator, Mapping

@@ -1,7 +1,5 @@
 """One configuration, given to stock and to us: what is taken, what is warned of, what is told."""
 
-from __future__ import annotations
-
 import json
 from pathlib import Path
 from typing import Any

@@ -3,8 +3,6 @@
 The addresses, the ports and the paths are the test's.
 """
 
-from __future__ import annotations
-
 from contextlib import suppress
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """What templates and start scripts rely on: the process title, log texts, prepared directories."""
 
-from __future__ import annotations
-
 import json
 import os
 import shlex

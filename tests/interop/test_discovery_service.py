@@ -1,7 +1,5 @@
 """Initial members that discover each other through an etcd cluster, stock or Kvorum."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 import pytest

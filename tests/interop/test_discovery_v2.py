@@ -1,7 +1,5 @@
 """Initial members that use `--discovery`, with the v2 API of stock 3.5 as the service."""
 
-from __future__ import annotations
-
 import json
 import urllib.request
 from collections.abc import Iterator, Sequence

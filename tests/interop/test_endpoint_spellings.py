@@ -1,7 +1,5 @@
 """Spellings of one member's endpoint: our client reaches it with all that stock's etcdctl does."""
 
-from __future__ import annotations
-
 import subprocess
 from collections import Counter
 from random import Random

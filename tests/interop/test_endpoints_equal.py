@@ -3,8 +3,6 @@
 `tests/unit/rpc/endpoints/test_endpoints.py` has `/livez` and `/readyz`.
 """
 
-from __future__ import annotations
-
 import json
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor

@@ -3,8 +3,6 @@
 (At a member of 3.5 it prints what 3.5's does: test_servers_equal.py.)
 """
 
-from __future__ import annotations
-
 import operator
 import re
 import shlex

@@ -1,7 +1,5 @@
 """At a member of 3.7 our etcdctl prints what 3.7's does."""
 
-from __future__ import annotations
-
 import json
 import re
 import sys

@@ -5,8 +5,6 @@ differ between two clusters (ids, ports, log positions, times, hashes of differe
 replaced by a name.
 """
 
-from __future__ import annotations
-
 import re
 import shlex
 from collections.abc import Iterator, Sequence

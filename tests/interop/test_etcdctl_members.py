@@ -1,7 +1,5 @@
 """Members that have not started, and learners, as our etcdctl and stock's print them."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator
 

@@ -1,7 +1,5 @@
 """Our etcdctl does what stock's does on servers with users and with TLS."""
 
-from __future__ import annotations
-
 import shlex
 import subprocess
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """Values of every kind are printed by our etcdctl as by stock's, in every form."""
 
-from __future__ import annotations
-
 import asyncio
 import unicodedata
 from collections.abc import Iterator

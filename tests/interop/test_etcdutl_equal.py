@@ -1,7 +1,5 @@
 """Our etcdutl does what stock etcdutl 3.5 does, run by run, on the same files."""
 
-from __future__ import annotations
-
 import json
 import re
 import shlex

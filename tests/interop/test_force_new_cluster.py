@@ -1,7 +1,5 @@
 """`--force-new-cluster`: one member is left of three. Ours does what stock 3.5.1 does."""
 
-from __future__ import annotations
-
 import json
 
 import pytest

@@ -1,7 +1,5 @@
 """`etcd gateway` beside stock's: flags, errors, and clients that go through it."""
 
-from __future__ import annotations
-
 import os
 from pathlib import Path
 

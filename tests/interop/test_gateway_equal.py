@@ -1,7 +1,5 @@
 """The JSON gateway answers as stock's does: same status, same bytes, ids and times apart."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from concurrent.futures import ThreadPoolExecutor
 

@@ -1,7 +1,5 @@
 """`etcd grpc-proxy` beside stock's: flags, errors, and clients that go through it."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import re

@@ -1,7 +1,5 @@
 """A token ends behind `grpc-proxy`: the client learns that it must log in, and loses no watch."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Iterator
 from pathlib import Path

@@ -1,7 +1,5 @@
 """The client's watches behind a gRPC proxy."""
 
-from __future__ import annotations
-
 import asyncio
 from random import Random
 

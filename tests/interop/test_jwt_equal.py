@@ -1,7 +1,5 @@
 """Kvorum takes the JWT keys that stock takes, and gives the same verdict on generated tokens."""
 
-from __future__ import annotations
-
 import json
 from base64 import urlsafe_b64encode
 from collections.abc import Iterator

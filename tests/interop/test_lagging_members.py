@@ -5,8 +5,6 @@ Before 3.6, stock keeps 5000 entries of its log for members that are behind, so 
 written where it leads.
 """
 
-from __future__ import annotations
-
 import random
 import re
 import time

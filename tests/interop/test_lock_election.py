@@ -1,7 +1,5 @@
 """Locks and elections: the services beside stock's, stock etcdctl's commands, and both mixed."""
 
-from __future__ import annotations
-
 import os
 import re
 import signal

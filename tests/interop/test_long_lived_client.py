@@ -7,8 +7,6 @@ here, and Kvorum and stock must both give them.
 The client knows only one member: a stock member may reject a token that another has just issued.
 """
 
-from __future__ import annotations
-
 import subprocess
 from collections.abc import Iterator, Sequence
 from contextlib import ExitStack, contextmanager

@@ -4,8 +4,6 @@ Both do the same work first, so that metrics that only appear when used are ther
 requests must have the same values, too.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor

@@ -1,7 +1,5 @@
 """Users and roles in a cluster of Kvorum and stock members, asked and changed at the stock one."""
 
-from __future__ import annotations
-
 import re
 from itertools import product
 from pathlib import Path

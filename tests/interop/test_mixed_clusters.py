@@ -5,8 +5,6 @@ run on every member all along; each member is stopped and started again. In the 
 same hash, and all watches have told the same.
 """
 
-from __future__ import annotations
-
 import json
 import os
 from contextlib import ExitStack

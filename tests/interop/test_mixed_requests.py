@@ -1,7 +1,5 @@
 """Requests in unusual forms to clusters of Kvorum and stock members: all come to the same data."""
 
-from __future__ import annotations
-
 import contextlib
 
 import grpc

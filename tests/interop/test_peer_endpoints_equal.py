@@ -3,8 +3,6 @@
 A Kvorum member and a stock member are one cluster, so what they are asked about is the same.
 """
 
-from __future__ import annotations
-
 import http.client
 import re
 from collections.abc import Iterator

@@ -4,8 +4,6 @@ In a cluster each member judges a write for itself. If one refuses a transaction
 has other keys from then on.
 """
 
-from __future__ import annotations
-
 from contextlib import nullcontext
 from itertools import product
 from random import Random

@@ -1,7 +1,5 @@
 """Which kinds of port disconnect a client that pings too often, beside stock."""
 
-from __future__ import annotations
-
 import pytest
 
 from kvorum.http2 import frames

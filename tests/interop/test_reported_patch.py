@@ -1,7 +1,5 @@
 """Where old and late patches of etcd differ, an emulated version acts as the patch it reports."""
 
-from __future__ import annotations
-
 from contextlib import ExitStack
 from pathlib import Path
 

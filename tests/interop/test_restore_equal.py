@@ -1,7 +1,5 @@
 """Backups go from stock to us and from us to stock, and nothing is lost or changed on the way."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from pathlib import Path
 

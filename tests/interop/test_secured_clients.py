@@ -1,7 +1,5 @@
 """Who gets in by TLS, and how: the same with our member as with stock's, for stock's clients."""
 
-from __future__ import annotations
-
 import shutil
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager

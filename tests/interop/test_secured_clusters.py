@@ -1,7 +1,5 @@
 """Kvorum and stock members in one cluster whose members speak TLS to each other."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from pathlib import Path
 

@@ -4,8 +4,6 @@ The clients are stock etcdctl 3.5 and 3.4, the servers stock 3.5.37 and 3.4.23. 
 3.5 or 3.4, so that versions agree but for the patch number, which is given a name here.
 """
 
-from __future__ import annotations
-
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import replace
 

@@ -1,7 +1,5 @@
 """How a server process ends when it is told to: compared with stock 3.5.1."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 import signal

@@ -1,7 +1,5 @@
 """`snapshot save`, of stock etcdctl and ours, from stock and Kvorum: files that all can use."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import signal

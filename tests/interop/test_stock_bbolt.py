@@ -1,7 +1,5 @@
 """bbolt files of ours before stock etcd, and its files before us."""
 
-from __future__ import annotations
-
 import json
 import random
 import struct

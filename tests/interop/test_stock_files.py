@@ -1,7 +1,5 @@
 """The preflight of the way back names exactly the files and flags that stock etcd fails on."""
 
-from __future__ import annotations
-
 import subprocess
 from pathlib import Path
 from random import Random

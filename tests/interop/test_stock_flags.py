@@ -4,8 +4,6 @@
 besides is listed here. What ours have besides is listed too, with the reason.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator
 from functools import cache

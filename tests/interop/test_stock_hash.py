@@ -5,8 +5,6 @@ error); and, time and again, HashKV at random revisions. Between requests our st
 steps of random size, and at random read back from its rows.
 """
 
-from __future__ import annotations
-
 import shutil
 from collections.abc import Iterator
 from contextlib import contextmanager

@@ -5,8 +5,6 @@ a directory is written by stock, its log is opened, appended to and closed by us
 from it.
 """
 
-from __future__ import annotations
-
 import json
 from pathlib import Path
 

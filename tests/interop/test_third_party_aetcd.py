@@ -1,7 +1,5 @@
 """aetcd 1.0 (asyncio) against Kvorum, and beside Kvorum's messages in one process."""
 
-from __future__ import annotations
-
 import pytest
 
 from tests.interop.third_party import run_scenario, suite_command

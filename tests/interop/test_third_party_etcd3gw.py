@@ -3,8 +3,6 @@
 The suites run on stock too, which shows that they are right.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator
 

@@ -3,8 +3,6 @@
 The program is `third_party/go_kube`; what it prints is compared line by line.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack

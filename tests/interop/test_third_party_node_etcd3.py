@@ -1,7 +1,5 @@
 """The npm client `etcd3` against Kvorum: the client that is not written in Python."""
 
-from __future__ import annotations
-
 import hashlib
 import os
 import shutil

@@ -1,7 +1,5 @@
 """Patroni keeps its leader in Kvorum as it does in stock: elected, held, replaced."""
 
-from __future__ import annotations
-
 import base64
 import json
 import time

@@ -1,7 +1,5 @@
 """pifpaf, which starts daemons for test suites, starts Kvorum in place of etcd."""
 
-from __future__ import annotations
-
 import os
 import shlex
 import subprocess

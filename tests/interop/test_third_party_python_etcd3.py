@@ -1,7 +1,5 @@
 """python-etcd3 0.12 against Kvorum, and beside Kvorum's messages in one process."""
 
-from __future__ import annotations
-
 import pytest
 
 from tests.interop.third_party import run_scenario, suite_command

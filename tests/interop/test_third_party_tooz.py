@@ -1,7 +1,5 @@
 """tooz (OpenStack's coordination library) by the JSON gateway: its own tests pass as on stock."""
 
-from __future__ import annotations
-
 import json
 import os
 from collections.abc import Iterator

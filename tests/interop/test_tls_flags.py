@@ -1,7 +1,5 @@
 """The flags that restrict TLS have their effect on each port, as in stock 3.6."""
 
-from __future__ import annotations
-
 import socket
 import ssl
 from collections.abc import Iterator

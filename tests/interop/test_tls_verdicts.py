@@ -4,8 +4,6 @@ One seed is a batch of chains, whose CAs stand in one file. Each chain is presen
 client certificate, and by a listener that the member takes for another member.
 """
 
-from __future__ import annotations
-
 import json
 import socket
 import ssl

@@ -1,7 +1,5 @@
 """Stock etcd and its tools work on whatever a killed member has left, and Kvorum on stock's."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import shutil

@@ -4,8 +4,6 @@ The requests are the seeds of the fuzzer: every method by gRPC and by the gatewa
 endpoints of both ports.
 """
 
-from __future__ import annotations
-
 import http.client
 import json
 import socket

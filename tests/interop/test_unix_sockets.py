@@ -1,7 +1,5 @@
 """Unix sockets between stock's programs and ours: clients, and members of one cluster."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

@@ -1,7 +1,5 @@
 """Each emulated version takes the flags in that version's `etcd --help`, or says why not."""
 
-from __future__ import annotations
-
 import json
 import re
 import subprocess

@@ -1,7 +1,5 @@
 """Open watches while users and roles change: those that must end, and those that must go on."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Iterator
 from contextlib import ExitStack, closing

@@ -1,7 +1,5 @@
 """An API server keeps its connections through every change of certificates but its revocation."""
 
-from __future__ import annotations
-
 import json
 from contextlib import ExitStack
 from pathlib import Path

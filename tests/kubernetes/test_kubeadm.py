@@ -5,8 +5,6 @@ network namespace without a route to anywhere else, and a directory for `kubeadm
 plays the kubelet: an image is this checkout with the variables of its Containerfile.
 """
 
-from __future__ import annotations
-
 import re
 import shutil
 from concurrent.futures import ThreadPoolExecutor

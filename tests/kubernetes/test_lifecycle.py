@@ -1,7 +1,5 @@
 """docs/kubernetes.md from start to end: three members with mutual TLS below a control plane."""
 
-from __future__ import annotations
-
 import json
 import os
 import shlex

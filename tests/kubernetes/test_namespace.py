@@ -4,8 +4,6 @@ One namespace has an object for each rule. It is deleted, compacted and undelete
 test looks at one rule. There is no kubelet, so a workload works if its controller has made Pods.
 """
 
-from __future__ import annotations
-
 import base64
 import json
 import time

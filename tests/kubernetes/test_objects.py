@@ -1,7 +1,5 @@
 """`kvorum keys --kubernetes` on what a real API server stores, with its controllers running."""
 
-from __future__ import annotations
-
 import json
 import random
 import shlex

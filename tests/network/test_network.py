@@ -1,7 +1,5 @@
 """The network of the tests itself, with real packets between real namespaces."""
 
-from __future__ import annotations
-
 import math
 import os
 import socket

@@ -1,7 +1,5 @@
 """What one link decides, without any packets."""
 
-from __future__ import annotations
-
 from random import Random
 
 from tests.support.network.rules import Counts, Link, Rule

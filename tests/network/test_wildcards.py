@@ -1,7 +1,5 @@
 """Either wildcard address serves both IP families. Run in a namespace of its own."""
 
-from __future__ import annotations
-
 import socket
 from collections.abc import Iterator
 from pathlib import Path

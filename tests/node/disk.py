@@ -5,8 +5,6 @@ Nothing of Kvorum is on it. No registry is needed: the images that kubeadm asks 
 of conda-forge's Kubernetes and of stock etcd.
 """
 
-from __future__ import annotations
-
 import hashlib
 import io
 import json

@@ -3,8 +3,6 @@
 Its network reaches nothing. The host reaches its SSH port and its API server, on loopback.
 """
 
-from __future__ import annotations
-
 import os
 import re
 import shlex

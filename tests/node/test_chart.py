@@ -3,8 +3,6 @@
 This covers what tests/chart/ cannot: the image, `fsGroup`, seccomp, Secret mounts and `exec`.
 """
 
-from __future__ import annotations
-
 import json
 import tarfile
 

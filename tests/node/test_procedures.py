@@ -1,7 +1,5 @@
 """docs/kubernetes.md on a whole kubeadm node, with a release's files, and the output it shows."""
 
-from __future__ import annotations
-
 import contextlib
 import json
 import re

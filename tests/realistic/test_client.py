@@ -1,7 +1,5 @@
 """The client library and the gRPC proxy, while all packets from and to one member are lost."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from contextlib import ExitStack, suppress
 from itertools import count

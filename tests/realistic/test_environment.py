@@ -1,7 +1,5 @@
 """The realistic cluster is what it claims to be. Load can only make the times longer."""
 
-from __future__ import annotations
-
 import socket
 import timeit
 from collections.abc import Callable

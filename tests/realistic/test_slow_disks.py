@@ -3,8 +3,6 @@
 Stock is no control here: it loses leases at this fsync time.
 """
 
-from __future__ import annotations
-
 import math
 
 import pytest

@@ -1,7 +1,5 @@
 """The archive of `make bundle`, on glibc 2.28 without Python, as an unprivileged user."""
 
-from __future__ import annotations
-
 import json
 import os
 import re

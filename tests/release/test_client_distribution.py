@@ -1,7 +1,5 @@
 """`kvorum-client` and `kvorum-testing`, the distributions in `client/` and `testing/`."""
 
-from __future__ import annotations
-
 import ast
 import os
 import re

@@ -3,8 +3,6 @@
 The test plays the kubelet.
 """
 
-from __future__ import annotations
-
 import json
 import shutil
 import signal

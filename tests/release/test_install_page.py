@@ -1,7 +1,5 @@
 """The procedures of docs/install.md, with the output that the page shows."""
 
-from __future__ import annotations
-
 import os
 import shutil
 import subprocess

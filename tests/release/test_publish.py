@@ -1,7 +1,5 @@
 """Publishes twice to a registry and a package index on loopback, and installs from them."""
 
-from __future__ import annotations
-
 import json
 import os
 import shutil

@@ -1,7 +1,5 @@
 """The import contracts that `make lint` checks do catch a breach."""
 
-from __future__ import annotations
-
 import shutil
 import subprocess
 import sys

@@ -1,7 +1,5 @@
 """A benchmark measures the server that it names, or refuses to start."""
 
-from __future__ import annotations
-
 import argparse
 import signal
 import subprocess

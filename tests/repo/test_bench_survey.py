@@ -1,7 +1,5 @@
 """The survey compares equal work, and says when it could not."""
 
-from __future__ import annotations
-
 import json
 import subprocess
 import sys

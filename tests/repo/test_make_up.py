@@ -1,7 +1,5 @@
 """What `make up` runs: a cluster of three that says how to use it, and keeps its data."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 import re

@@ -1,7 +1,5 @@
 """macOS and Windows, as far as Linux can show: the markers, and runs without the server's parts."""
 
-from __future__ import annotations
-
 import subprocess
 import sys
 import tomllib

@@ -1,7 +1,5 @@
 """Rules for the source that ruff, mypy and import-linter cannot express."""
 
-from __future__ import annotations
-
 import ast
 import re
 import tomllib

@@ -1,7 +1,5 @@
 """Checks what the clients recorded against the store's history, which grpcio reads."""
 
-from __future__ import annotations
-
 from collections import defaultdict
 from itertools import groupby
 

@@ -4,8 +4,6 @@ The name `blocking` uses `Etcd`, and any other `AsyncEtcd`. It publishes what it
 `status/`, and exits if it could write as the leader after a later leader has. SIGTERM stops it.
 """
 
-from __future__ import annotations
-
 import asyncio
 import signal
 import sys

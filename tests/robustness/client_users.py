@@ -1,7 +1,5 @@
 """Applications that use `Etcd` or `AsyncEtcd` during faults, and record what they were told."""
 
-from __future__ import annotations
-
 import asyncio
 import itertools
 import random

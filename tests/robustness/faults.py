@@ -1,7 +1,5 @@
 """What can happen to a cluster: each fault begins, lasts for a while, and is made good."""
 
-from __future__ import annotations
-
 import random
 import time
 from collections.abc import Callable

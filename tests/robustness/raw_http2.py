@@ -4,8 +4,6 @@ A proper client library refuses to send what these tests are about. Here a test 
 a body cut short, a compressed message that no one asked for, a window that never opens.
 """
 
-from __future__ import annotations
-
 import socket
 import struct
 import time

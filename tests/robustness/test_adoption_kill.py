@@ -1,7 +1,5 @@
 """After a `kill -9` at any step of an adoption, stock etcd and Kvorum start with everything."""
 
-from __future__ import annotations
-
 import shutil
 from pathlib import Path
 

@@ -6,8 +6,6 @@ In the end the cluster is restored as it was at 20 moments, each with exactly th
 has told of.
 """
 
-from __future__ import annotations
-
 import contextlib
 import os
 import random

@@ -4,8 +4,6 @@ Every code and text here is what stock etcd 3.5.1 answered to the same bytes
 (KVORUM_TEST_SERVER=<stock etcd> runs them against it).
 """
 
-from __future__ import annotations
-
 import gzip
 import socket
 from collections.abc import Iterator

@@ -4,8 +4,6 @@ Statuses are what stock etcd 3.5.1 answered to these same requests (KVORUM_TEST_
 runs them against it).
 """
 
-from __future__ import annotations
-
 import contextlib
 import http.client
 import json

@@ -4,8 +4,6 @@ Codes and texts are what stock etcd 3.5.1 answered to these same requests
 (KVORUM_TEST_SERVER=<stock etcd> runs them against it).
 """
 
-from __future__ import annotations
-
 import socket
 from collections.abc import Callable, Iterator
 from typing import Any

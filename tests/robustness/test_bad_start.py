@@ -4,8 +4,6 @@ Exit codes and texts are those of stock etcd 3.5.1. Where Kvorum must say more t
 stock, that part is left out when KVORUM_TEST_SERVER names a stock binary to prove the test with.
 """
 
-from __future__ import annotations
-
 import re
 import socket
 import struct

@@ -3,8 +3,6 @@
 The cluster keeps its leader, and clients that put meanwhile get what is so for an answer.
 """
 
-from __future__ import annotations
-
 import re
 import threading
 import urllib.request

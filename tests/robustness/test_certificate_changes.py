@@ -1,7 +1,5 @@
 """Certificates, keys and CAs are replaced while clients connect, and none of them notices."""
 
-from __future__ import annotations
-
 import socket
 import ssl
 import threading

@@ -3,8 +3,6 @@
 KVORUM_ROTATIONS sets how often (default 3; `make soak` sets 50).
 """
 
-from __future__ import annotations
-
 import asyncio
 import os
 from collections.abc import AsyncIterator, Callable

@@ -4,8 +4,6 @@ Two rival services run, one on `Etcd` and one on `AsyncEtcd`. The cases share th
 With `-s`, the cases that leases survive print how long nobody has led.
 """
 
-from __future__ import annotations
-
 import shutil
 import signal
 import subprocess

@@ -4,8 +4,6 @@ Meanwhile leaders are killed, leaders and followers are paused, and members are 
 their peers. A seed fixes the faults and their lengths, but not their timing against the requests.
 """
 
-from __future__ import annotations
-
 import asyncio
 import random
 from collections.abc import AsyncIterator, Callable, Iterable

@@ -3,8 +3,6 @@
 Clients and watches are at work all the while, and are checked as in every round.
 """
 
-from __future__ import annotations
-
 import contextlib
 import random
 import resource

@@ -1,7 +1,5 @@
 """Clients that cost memory: very many that are idle, some that never read what they asked for."""
 
-from __future__ import annotations
-
 import contextlib
 import resource
 import socket

@@ -1,7 +1,5 @@
 """A running member copes with a killed worker and with `ulimit -v`."""
 
-from __future__ import annotations
-
 import os
 import signal
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Copies of a database on a small disk: they need room for the pages in use, and never fill it."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import shutil

@@ -6,8 +6,6 @@ KVORUM_TEST_SEED repeats a choice (not the timing). KVORUM_FAULT_NETWORK=packets
 faults with packets (`tests.network`) instead of with a proxy of connections.
 """
 
-from __future__ import annotations
-
 import os
 import random
 import time

@@ -1,7 +1,5 @@
 """Messages that no member sends, from somebody who knows the cluster: nothing comes of them."""
 
-from __future__ import annotations
-
 import pytest
 
 from kvorum.proto import entries

@@ -1,7 +1,5 @@
 """Clients that do not end their TLS handshake, or have no certificate, stop nobody else."""
 
-from __future__ import annotations
-
 import asyncio
 import http.client
 import multiprocessing

@@ -3,8 +3,6 @@
 This shows it with real threads and with stock members; `tests/simulation` has the other cases.
 """
 
-from __future__ import annotations
-
 import signal
 import time
 from collections.abc import Iterable

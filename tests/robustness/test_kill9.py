@@ -13,8 +13,6 @@ kill:
 - HashKV of a revision that is readable before and after the kill is the same.
 """
 
-from __future__ import annotations
-
 import contextlib
 import os
 import random

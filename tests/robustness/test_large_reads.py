@@ -1,7 +1,5 @@
 """Clients that list everything beside others that write: the leader stays, lists are whole."""
 
-from __future__ import annotations
-
 import json
 import random
 import urllib.request

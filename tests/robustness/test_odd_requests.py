@@ -1,7 +1,5 @@
 """What is acknowledged is applied by every member and by a restart, whatever its form was."""
 
-from __future__ import annotations
-
 from kvorum.proto.rpc_pb2 import PutRequest
 from tests.support.calls import Calls
 from tests.support.cluster import start_cluster

@@ -5,8 +5,6 @@ only slow or lossy costs time. Then it is healed, and everything that clients an
 is checked, as in every round (`tests.support.robustness.rounds`).
 """
 
-from __future__ import annotations
-
 import os
 import random
 import socket

@@ -1,7 +1,5 @@
 """Running members and proxies enforce what `kvorum pki revoke` has done."""
 
-from __future__ import annotations
-
 import shutil
 from contextlib import ExitStack, chdir
 from dataclasses import dataclass

@@ -5,8 +5,6 @@ No acknowledged write is lost, no client sees anything that is not linearizable,
 nothing, and the other members take writes again as soon as they have a leader.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import contextmanager
 

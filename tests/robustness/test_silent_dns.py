@@ -1,7 +1,5 @@
 """Processes whose C library asks a name server that leaves some queries unanswered."""
 
-from __future__ import annotations
-
 import signal
 import subprocess
 from collections.abc import Callable, Iterator

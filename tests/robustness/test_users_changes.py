@@ -1,7 +1,5 @@
 """Authentication is enabled, disabled and changed while clients are in the middle of something."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from pathlib import Path
 from queue import SimpleQueue

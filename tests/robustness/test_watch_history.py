@@ -1,7 +1,5 @@
 """Watches and caches under random faults, compared with the history that a writer made."""
 
-from __future__ import annotations
-
 import asyncio
 import random
 from collections.abc import Iterator

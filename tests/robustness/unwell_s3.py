@@ -6,8 +6,6 @@ While the file that `MOOD_VARIABLE` names has a word of `MOODS`, requests are an
 To have it hang, stop the process (SIGSTOP).
 """
 
-from __future__ import annotations
-
 import os
 from collections.abc import Callable, Iterable
 from pathlib import Path

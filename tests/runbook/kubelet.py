@@ -5,8 +5,6 @@ it has just stopped. Here that delay passes on the clock of the commands that ge
 the test only the time in which they notice it.
 """
 
-from __future__ import annotations
-
 import os
 import time
 from pathlib import Path

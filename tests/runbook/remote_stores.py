@@ -1,7 +1,5 @@
 """Servers that backups are stored on, each as a process of its own on this machine."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 import shutil

@@ -4,8 +4,6 @@ Each program is a stub that sends its arguments, environment, directory and stan
 test process, which starts the real one. The stub forwards signals to it and exits with its code.
 """
 
-from __future__ import annotations
-
 import contextlib
 import marshal
 import os

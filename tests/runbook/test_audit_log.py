@@ -1,7 +1,5 @@
 """The audit log of a running member: who, what and how it ended, and nothing secret."""
 
-from __future__ import annotations
-
 import json
 import re
 from base64 import b64encode

@@ -1,7 +1,5 @@
 """A backup without flags does not end encryption, fill the store, or ignore a store's error."""
 
-from __future__ import annotations
-
 import pytest
 from pyrage import x25519
 

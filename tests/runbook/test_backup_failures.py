@@ -1,7 +1,5 @@
 """What can go wrong with backups: full disks, lost history, clocks, and damaged copies."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import random

@@ -1,7 +1,5 @@
 """The manual's procedures on backups and restores, with their output."""
 
-from __future__ import annotations
-
 import json
 import re
 import shutil

@@ -1,7 +1,5 @@
 """The container of `kvorum-backup.yaml`, with its mounts, command and probes."""
 
-from __future__ import annotations
-
 import os
 import shlex
 import shutil

@@ -1,7 +1,5 @@
 """`kvorum backup` and `kvorum restore` on real members: nothing is lost, whatever happens."""
 
-from __future__ import annotations
-
 import random
 import shutil
 import signal

@@ -3,8 +3,6 @@
 Promises B1, B2, B4, B5 and B8 to B12: docs/facts/promises.md, "Backups".
 """
 
-from __future__ import annotations
-
 import contextlib
 import json
 import shutil

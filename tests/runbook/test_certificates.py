@@ -1,7 +1,5 @@
 """The procedures of docs/security.md and docs/leaked-keys.md, with their output."""
 
-from __future__ import annotations
-
 import json
 import os
 import re

@@ -3,8 +3,6 @@
 Promises C3, C6 and B6: docs/facts/promises.md, "Securing" and "Backups".
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Iterator
 from contextlib import closing

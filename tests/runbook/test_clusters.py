@@ -3,8 +3,6 @@
 Promises T1, S3, S4 and S5: docs/facts/promises.md, "Programs" and "Starting".
 """
 
-from __future__ import annotations
-
 import contextlib
 import json
 from collections.abc import Iterator

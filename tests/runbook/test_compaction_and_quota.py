@@ -3,8 +3,6 @@
 Promises M1 and M2: docs/facts/promises.md, "Maintaining".
 """
 
-from __future__ import annotations
-
 import json
 import re
 from typing import Any

@@ -1,7 +1,5 @@
 """Who gives `kvorum` a wrong URL or certificate is told which flag to change."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from pathlib import Path
 

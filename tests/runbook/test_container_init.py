@@ -1,7 +1,5 @@
 """As a container's first process, which gets only the signals that it handles, commands end."""
 
-from __future__ import annotations
-
 import os
 import signal
 import socket

@@ -1,7 +1,5 @@
 """Comparing the members' data: damage is found, and nobody is accused who holds what he should."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 from kvorum.mvcc.compaction import STEP_ROWS

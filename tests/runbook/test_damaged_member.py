@@ -1,7 +1,5 @@
 """A disk changes a bit in the database of a running member."""
 
-from __future__ import annotations
-
 import json
 import os
 import signal

@@ -3,8 +3,6 @@
 Promise T7: docs/facts/promises.md, "Programs".
 """
 
-from __future__ import annotations
-
 import asyncio
 import re
 import shutil

@@ -1,7 +1,5 @@
 """docs/deploying.md on a machine with systemd, and the metrics that alerts name."""
 
-from __future__ import annotations
-
 import json
 import re
 import shlex

@@ -1,7 +1,5 @@
 """`kvorum doctor` finds what is wrong, and says what helps."""
 
-from __future__ import annotations
-
 import gzip
 import re
 import shutil

@@ -1,7 +1,5 @@
 """`kvorum doctor` on a member that gets too little CPU time."""
 
-from __future__ import annotations
-
 import os
 import signal
 import threading

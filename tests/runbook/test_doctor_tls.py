@@ -1,7 +1,5 @@
 """`kvorum doctor` finds the mistakes in peer TLS that a running cluster hides."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import closing
 from pathlib import Path

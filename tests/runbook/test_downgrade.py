@@ -4,8 +4,6 @@ The commands are those of "Downgrade" in docs/upgrading.md. Clients write all th
 cut often, so that directories change hands with raft snapshots in them.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 import pytest

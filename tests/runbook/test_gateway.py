@@ -4,8 +4,6 @@ Promise T5: docs/facts/promises.md, "Programs".
 Promise U9 has the prefix of older versions.
 """
 
-from __future__ import annotations
-
 import base64
 import json
 import re

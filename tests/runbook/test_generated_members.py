@@ -1,7 +1,5 @@
 """Every generator of a member's flags, in each of its TLS layouts: who gets into the result?"""
 
-from __future__ import annotations
-
 import os
 import re
 import shlex

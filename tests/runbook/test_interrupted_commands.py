@@ -4,8 +4,6 @@
 test_backup_service.py.
 """
 
-from __future__ import annotations
-
 import shutil
 import time
 from collections.abc import Callable, Iterator

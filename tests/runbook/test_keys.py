@@ -1,7 +1,5 @@
 """`kvorum keys`: what fills a cluster is found, and what was lost is brought back."""
 
-from __future__ import annotations
-
 import base64
 import json
 import re

@@ -1,7 +1,5 @@
 """`kvorum keys export` and `import`, between clusters and beside their other clients."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import shlex

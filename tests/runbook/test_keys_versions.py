@@ -1,7 +1,5 @@
 """`kvorum keys` reads a compacted history to its end, whichever version the member has."""
 
-from __future__ import annotations
-
 import pytest
 
 from kvorum.proto.rpc_pb2 import CompactionRequest, DeleteRangeRequest

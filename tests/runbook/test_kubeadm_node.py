@@ -1,7 +1,5 @@
 """`doctor` and `migrate --local` on a kubeadm node whose member runs Kvorum already."""
 
-from __future__ import annotations
-
 import json
 import os
 import re

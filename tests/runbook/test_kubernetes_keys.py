@@ -3,8 +3,6 @@
 The values were made with k8s.io/api 0.31 and 'k8s' with a zero byte in front.
 """
 
-from __future__ import annotations
-
 import base64
 import json
 

@@ -3,8 +3,6 @@
 Promise M4: docs/facts/promises.md, "Maintaining".
 """
 
-from __future__ import annotations
-
 import time
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """`kvorum member`: members are exchanged under writes, whatever breaks off in between."""
 
-from __future__ import annotations
-
 import shlex
 import shutil
 import signal

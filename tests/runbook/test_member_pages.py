@@ -1,7 +1,5 @@
 """The manual's procedures on members, quorum loss, migration and upgrades, with their output."""
 
-from __future__ import annotations
-
 import re
 import shutil
 import subprocess

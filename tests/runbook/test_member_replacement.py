@@ -4,8 +4,6 @@ Promises R1 to R6: docs/facts/promises.md, "Replacing a member".
 The steps are those of the document "Runtime reconfiguration"; addresses are loopback's.
 """
 
-from __future__ import annotations
-
 import re
 import shutil
 

@@ -3,8 +3,6 @@
 Promise M3: docs/facts/promises.md, "Maintaining".
 """
 
-from __future__ import annotations
-
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 

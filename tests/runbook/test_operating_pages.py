@@ -1,7 +1,5 @@
 """The commands of the README and of some pages of docs/, run as written."""
 
-from __future__ import annotations
-
 import os
 import signal
 from pathlib import Path

@@ -1,7 +1,5 @@
 """`migrate` and `upgrade run` of a Pod that does not start. The test plays the kubelet."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Iterator
 from pathlib import Path

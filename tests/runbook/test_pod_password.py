@@ -1,7 +1,5 @@
 """The chart's Pods follow a change of root's password, on a real member."""
 
-from __future__ import annotations
-
 from contextlib import aclosing
 from functools import partial
 

@@ -1,7 +1,5 @@
 """The commands that `kvorum` prints are run as they are printed."""
 
-from __future__ import annotations
-
 import ast
 import json
 import re

@@ -4,8 +4,6 @@ Promises T1, T2 and T6: docs/facts/promises.md, "Programs".
 What of T1 needs several members is in test_clusters.
 """
 
-from __future__ import annotations
-
 import sys
 import textwrap
 from pathlib import Path

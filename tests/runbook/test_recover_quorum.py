@@ -1,7 +1,5 @@
 """`kvorum recover-quorum`: two of three disks are lost, and the third one carries on."""
 
-from __future__ import annotations
-
 import shlex
 import shutil
 import signal

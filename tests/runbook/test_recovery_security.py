@@ -1,7 +1,5 @@
 """Backups and rescues where the cluster has users, and the machine has other users."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys

@@ -1,7 +1,5 @@
 """`kvorum backup` on servers of other kinds: each with its own program, and its own ways."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from contextlib import AbstractContextManager
 from hashlib import sha256

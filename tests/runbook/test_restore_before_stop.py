@@ -4,8 +4,6 @@ That is the order of kubernetes.io's "Operating etcd clusters for Kubernetes". A
 client and a backup service run throughout.
 """
 
-from __future__ import annotations
-
 import shutil
 import signal
 from pathlib import Path

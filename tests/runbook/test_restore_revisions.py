@@ -1,7 +1,5 @@
 """After a restore or a recovery without flags, no revision means two states."""
 
-from __future__ import annotations
-
 import os
 import shlex
 import shutil

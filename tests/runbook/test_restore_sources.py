@@ -1,7 +1,5 @@
 """Every source gives a cluster that works, whatever has happened to the cluster before."""
 
-from __future__ import annotations
-
 import os
 import shlex
 import shutil

@@ -1,7 +1,5 @@
 """No member of the old cluster is accepted by a restored or recovered one."""
 
-from __future__ import annotations
-
 import re
 import shutil
 from collections.abc import Iterator

@@ -5,8 +5,6 @@ Stopping the old process and starting the new one is here a restart with another
 `--emulated-version`.
 """
 
-from __future__ import annotations
-
 import json
 import re
 import time

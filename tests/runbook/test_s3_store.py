@@ -1,7 +1,5 @@
 """The S3 store against moto's server, with faults injected in front of it."""
 
-from __future__ import annotations
-
 import os
 import random
 import threading

@@ -1,7 +1,5 @@
 """The SFTP store against OpenSSH's server."""
 
-from __future__ import annotations
-
 import os
 import random
 import signal

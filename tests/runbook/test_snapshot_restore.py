@@ -3,8 +3,6 @@
 Promises T3, B3 and B7: docs/facts/promises.md, "Programs" and "Backups".
 """
 
-from __future__ import annotations
-
 import subprocess
 import sys
 from pathlib import Path

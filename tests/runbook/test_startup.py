@@ -3,8 +3,6 @@
 Promises S1, S2, S6 and S7: docs/facts/promises.md, "Starting".
 """
 
-from __future__ import annotations
-
 import socket
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """Stock etcd fills pages less well, so its defragmentation can grow a file that Kvorum wrote."""
 
-from __future__ import annotations
-
 import re
 from random import Random
 

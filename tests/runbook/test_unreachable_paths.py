@@ -1,7 +1,5 @@
 """A path that cannot be reached is not reported as missing."""
 
-from __future__ import annotations
-
 import errno
 import os
 

@@ -1,7 +1,5 @@
 """`kvorum upgrade`: what is in the way is named; members move one at a time, and back."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 from kvorum.datadir.status import snapshot_status

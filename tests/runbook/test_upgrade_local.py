@@ -1,7 +1,5 @@
 """`kvorum upgrade run` exchanges processes, units and static Pods itself, and goes back."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

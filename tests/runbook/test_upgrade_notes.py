@@ -3,8 +3,6 @@
 Promises U4, U5 and U8 to U15: docs/facts/promises.md, "Upgrading".
 """
 
-from __future__ import annotations
-
 import asyncio
 import json
 import re

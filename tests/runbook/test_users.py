@@ -4,8 +4,6 @@ Promise C5: docs/facts/promises.md, "Securing".
 Who may do what is in `tests/interop/test_auth_matrix.py`.
 """
 
-from __future__ import annotations
-
 import asyncio
 import base64
 import http.client

@@ -1,7 +1,5 @@
 """Messages, entries and Readies as the scenario scripts write them."""
 
-from __future__ import annotations
-
 import json
 
 from kvorum.proto.raftpb import (

@@ -4,8 +4,6 @@ Nothing happens but by a command: Readies are taken, messages delivered and stor
 when the script says so, in a fixed order. A member's state machine appends the data it is given.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from dataclasses import replace
 from random import Random

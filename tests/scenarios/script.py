@@ -10,8 +10,6 @@ A blank line ends the output. Lines of the form `INFO …`, `DEBUG …` (a log l
 script was recorded with) are not compared, everything else is, line by line.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass, field

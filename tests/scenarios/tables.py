@@ -1,7 +1,5 @@
 """Scenario scripts of majorities and of configuration changes: a table for each command."""
 
-from __future__ import annotations
-
 from kvorum.proto.raftpb import ConfChangeSingle
 from kvorum.raft import ConfChangeError, Configuration, ProgressStatus
 from kvorum.raft.confchange import enter_joint, leave_joint, simple

@@ -4,8 +4,6 @@ After a change that is meant: `KVORUM_REWRITE_SCENARIOS=1 pytest tests/scenarios
 difference.
 """
 
-from __future__ import annotations
-
 import os
 from pathlib import Path
 

@@ -4,8 +4,6 @@ They are not part of this repository: `KVORUM_RAFT_SCENARIOS` names a folder tha
 `interaction/`, `quorum/` and `confchange/`.
 """
 
-from __future__ import annotations
-
 import os
 from pathlib import Path
 

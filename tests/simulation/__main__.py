@@ -1,7 +1,5 @@
 """`python -m tests.simulation`: runs random seeds on all cores, or replays and shrinks one."""
 
-from __future__ import annotations
-
 import argparse
 import itertools
 import multiprocessing

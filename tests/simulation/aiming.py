@@ -3,8 +3,6 @@
 It also cuts off a follower just before a rare change, which then reaches it in a snapshot.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections import Counter
 

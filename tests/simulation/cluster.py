@@ -1,7 +1,5 @@
 """`Simulation`: a cluster of real members in one process, for scripts and for random runs."""
 
-from __future__ import annotations
-
 import asyncio
 import gc
 import itertools

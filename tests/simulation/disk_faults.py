@@ -1,7 +1,5 @@
 """The random faults that are aimed at the steps of a disk, and disks that lie."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from functools import partial

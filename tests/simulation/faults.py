@@ -1,7 +1,5 @@
 """Random faults. A run's list is drawn in advance, so that shrinking can leave some out."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from contextlib import AbstractContextManager, ExitStack, contextmanager
 from dataclasses import dataclass, replace

@@ -3,8 +3,6 @@
 A name is a path below `kvorum`: to a module's constant, or to a class's constant or field.
 """
 
-from __future__ import annotations
-
 import importlib
 import inspect
 import sys

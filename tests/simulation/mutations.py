@@ -3,8 +3,6 @@
 python -m tests.simulation.mutations [--minutes 10] [--seed=N] [--check | --held-out | NAME...]
 """
 
-from __future__ import annotations
-
 import argparse
 import os
 import re

@@ -3,8 +3,6 @@
 Of eight seeds, one runs a `steady_load` instead, and the command gives one to `sweep`.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Collection
 from contextlib import ExitStack

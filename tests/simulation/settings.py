@@ -1,7 +1,5 @@
 """What a seed draws before its run: the cluster's size and speed, options and constants."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass, field
 from pathlib import Path
 from random import Random

@@ -4,8 +4,6 @@ The module that notices a state declares it, and reports each occurrence to `Ker
 that a member logs are declared here.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Iterator
 from typing import TYPE_CHECKING

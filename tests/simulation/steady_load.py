@@ -4,8 +4,6 @@ Disks and links are slow but sound, and writes never pause. Each request has to 
 bound (`latency_bounds`). In some runs one follower fails meanwhile, which must disturb no other.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable
 from functools import partial

@@ -5,8 +5,6 @@ A seed draws the operation, the settings, and what each power loss leaves. Some 
 member or fail the fsync instead: it then starts on files that are newer than its disk.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections import Counter
 from collections.abc import Callable, Iterator

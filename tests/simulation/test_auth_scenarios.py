@@ -1,7 +1,5 @@
 """Requests that wait while users, roles or the state of auth change."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Iterator
 

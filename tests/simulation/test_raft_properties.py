@@ -1,7 +1,5 @@
 """The Raft core is safe under random faults, and makes progress once they end."""
 
-from __future__ import annotations
-
 import pytest
 
 from tests.simulation.core.raft_cluster import RaftCluster

@@ -1,7 +1,5 @@
 """The workload covers the API, and the model judges its answers."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import Any
 

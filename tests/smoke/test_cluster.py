@@ -1,7 +1,5 @@
 """One cluster with mTLS on both ports, used through the commands and the client library."""
 
-from __future__ import annotations
-
 import json
 import re
 from pathlib import Path

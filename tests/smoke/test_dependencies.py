@@ -1,7 +1,5 @@
 """One run of each command, through every dependency. `make lowest` runs it at their floors."""
 
-from __future__ import annotations
-
 import http.client
 import json
 from contextlib import closing

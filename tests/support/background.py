@@ -1,7 +1,5 @@
 """`kvorum` commands in the background, and the new members that they ask the operator to start."""
 
-from __future__ import annotations
-
 import re
 import shlex
 import subprocess

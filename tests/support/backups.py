@@ -1,7 +1,5 @@
 """What the tests of `kvorum backup` share: a cluster's history, and the program."""
 
-from __future__ import annotations
-
 import contextlib
 import random
 import subprocess

@@ -3,8 +3,6 @@
 They cost less CPU time than the server that they talk to, and make no reference cycles.
 """
 
-from __future__ import annotations
-
 import importlib
 import pkgutil
 import socket

@@ -3,8 +3,6 @@
 No retries and no failover: a test sees the status the server sent. The messages are Kvorum's own.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Cancellation as anyio, and so Starlette and FastAPI, deliver it."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Coroutine, Generator
 from typing import Any

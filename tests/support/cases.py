@@ -1,7 +1,5 @@
 """Many cheap cases as one test: pytest spends 5 ms on a test, and such a case takes far less."""
 
-from __future__ import annotations
-
 import inspect
 from collections.abc import Callable, Iterable
 from functools import wraps

@@ -5,8 +5,6 @@ def certificates(tmp_path: Path) -> Certificates:
     return Certificates(tmp_path)
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from datetime import UTC, datetime, timedelta
 from functools import cached_property

@@ -3,8 +3,6 @@
 Certificates are encoded here, because `cryptography` refuses to build many of them.
 """
 
-from __future__ import annotations
-
 import base64
 import textwrap
 from dataclasses import dataclass, field, replace

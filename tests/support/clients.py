@@ -1,7 +1,5 @@
 """What clients do to a cluster in these tests: a bit of everything, and watching all along."""
 
-from __future__ import annotations
-
 import threading
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass, field

@@ -12,8 +12,6 @@ Kinds: `kvorum`, `kvorum3.2` to `kvorum3.7` (with `--emulated-version`), `stock3
 trip of 2 ms, URLs with host names, and members that drop packets while they are down.
 """
 
-from __future__ import annotations
-
 import contextlib
 import json
 import shutil

@@ -1,7 +1,5 @@
 """The commands of the operators' documents, run as real processes."""
 
-from __future__ import annotations
-
 import contextlib
 import itertools
 import os

@@ -3,8 +3,6 @@
 A child process counts when it is waited for. So a member that tests share is charged to the last.
 """
 
-from __future__ import annotations
-
 import os
 import resource
 from collections import defaultdict

@@ -6,8 +6,6 @@ against crictl's.
 Source: docs/crictl.md and cmd/crictl of kubernetes-sigs/cri-tools.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import re

@@ -1,7 +1,5 @@
 """Finds reference cycles: objects that only the garbage collector would free."""
 
-from __future__ import annotations
-
 import gc
 from collections import Counter
 from collections.abc import Iterator

@@ -4,8 +4,6 @@ Setup, call and teardown each get the full time. pytest-timeout has one alarm fo
 disarms it at the first failure, but what hangs a test often hangs its teardown too.
 """
 
-from __future__ import annotations
-
 import asyncio
 import faulthandler
 import gc

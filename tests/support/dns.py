@@ -1,7 +1,5 @@
 """A name server on loopback that knows the records a test gives it, and a silent address."""
 
-from __future__ import annotations
-
 import socket
 import threading
 from collections.abc import Iterator, Mapping, Sequence

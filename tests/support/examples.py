@@ -1,7 +1,5 @@
 """An example program that runs beside a test."""
 
-from __future__ import annotations
-
 import contextlib
 import subprocess
 import sys

@@ -14,8 +14,6 @@ with other variables that Python or a library reads at startup, and with unusual
 `KVORUM_TEST_FORKS=0` disables the fork server.
 """
 
-from __future__ import annotations
-
 import atexit
 import ctypes
 import fcntl

@@ -1,7 +1,5 @@
 """Kills work on a directory before each of its calls that may change a file."""
 
-from __future__ import annotations
-
 import importlib
 import os
 import shutil

@@ -3,8 +3,6 @@
 This file is also the program. tests/kubernetes/test_kubeadm.py uses the real one.
 """
 
-from __future__ import annotations
-
 import json
 import shlex
 import sys

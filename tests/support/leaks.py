@@ -8,8 +8,6 @@ What survives is frozen: scanning all modules and tests again would cost more th
 A test also fails if code in its file drops a coroutine without awaiting it.
 """
 
-from __future__ import annotations
-
 import gc
 import os
 import re

@@ -1,7 +1,5 @@
 """A run of `make up`, and what it prints."""
 
-from __future__ import annotations
-
 import contextlib
 import subprocess
 import sys

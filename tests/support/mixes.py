@@ -7,8 +7,6 @@ beside stock etcd, and `tests/unit/embed/test_member_mixes.py` on emulated membe
 event loop.
 """
 
-from __future__ import annotations
-
 import asyncio
 import json
 from collections.abc import Callable, Iterator, Mapping, Sequence

@@ -1,7 +1,5 @@
 """Requests in forms that no client library writes, and that a member may get all the same."""
 
-from __future__ import annotations
-
 import random
 from collections.abc import Iterator
 

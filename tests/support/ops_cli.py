@@ -1,7 +1,5 @@
 """`kvorum` as an operator runs it: as a process, on real clusters."""
 
-from __future__ import annotations
-
 import atexit
 import json
 import shutil

@@ -1,7 +1,5 @@
 """Packages of the set `interop` (pyproject.toml), which `make interop` installs."""
 
-from __future__ import annotations
-
 import importlib.util
 
 import pytest

@@ -1,7 +1,5 @@
 """Test parameters that belong to a higher tier than their test (tests/support/tiers.py)."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

@@ -1,7 +1,5 @@
 """Runs a program on this build of Kvorum and without the caller's `ETCD_*`."""
 
-from __future__ import annotations
-
 import subprocess
 import sys
 from collections.abc import Iterator, Mapping

@@ -13,8 +13,6 @@ Delays differ from piece to piece; pieces of one connection stay in order, those
 connections overtake each other.
 """
 
-from __future__ import annotations
-
 import asyncio
 import random
 import threading

@@ -1,7 +1,5 @@
 """`etcd gateway` and `etcd grpc-proxy` as processes, ours and stock's."""
 
-from __future__ import annotations
-
 import contextlib
 import re
 import subprocess

@@ -1,7 +1,5 @@
 """The released commits. Their code comes from the git history, so no data file is checked in."""
 
-from __future__ import annotations
-
 import contextlib
 import subprocess
 import tempfile

@@ -6,8 +6,6 @@ probed over before. So what a piece of bytes belongs to is told by its own reque
 the connection's first.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator
 from dataclasses import dataclass

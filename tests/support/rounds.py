@@ -1,7 +1,5 @@
 """Splits the repetitions of a costly test between `make test`, CI and `make test-all`."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

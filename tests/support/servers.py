@@ -10,8 +10,6 @@ binary that KVORUM_TEST_SERVER names, which validates the tests themselves again
 Servers listen on 127.0.0.1, and are stopped by pid when the `with` block ends.
 """
 
-from __future__ import annotations
-
 import contextlib
 import http.client
 import importlib.util

@@ -12,8 +12,6 @@ Only a power loss could tell the difference.
 Source: Linux manual pages seccomp(2) and seccomp_unotify(2).
 """
 
-from __future__ import annotations
-
 import contextlib
 import ctypes
 import fcntl

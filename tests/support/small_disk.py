@@ -1,7 +1,5 @@
 """A file system that soon fills up."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 import subprocess

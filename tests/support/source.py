@@ -1,7 +1,5 @@
 """Python source as a tree, for tests that check the source itself."""
 
-from __future__ import annotations
-
 import ast
 import gc
 from pathlib import Path

@@ -6,8 +6,6 @@ neighbor in mixed clusters. `KVORUM_STOCK_DIR` and `KVORUM_STOCK_36_DIR` overrid
 3.5.1 and 3.6. Each binary's version is checked, since an `etcd` on the PATH may be Kvorum's.
 """
 
-from __future__ import annotations
-
 import os
 import subprocess
 from collections.abc import Iterator

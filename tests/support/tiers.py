@@ -16,8 +16,6 @@ A tier says what a test needs. The mark `slow` says what it costs: such a test o
 left out of `make test`, and runs beside the integration tier.
 """
 
-from __future__ import annotations
-
 import re
 from collections import Counter
 from collections.abc import Generator

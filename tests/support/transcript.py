@@ -8,8 +8,6 @@ command are its stdout and stderr. The real output must have the same lines and 
 - `…` on a line of its own stands for any lines, and within a line for any part of that line.
 """
 
-from __future__ import annotations
-
 import re
 from dataclasses import dataclass
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Waiting for conditions. A timeout only ends a test that would hang, so it is generous."""
 
-from __future__ import annotations
-
 import asyncio
 import inspect
 import time

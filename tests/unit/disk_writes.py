@@ -1,7 +1,5 @@
 """Records the writes to a file, to replay them on another copy."""
 
-from __future__ import annotations
-
 import os
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """An event loop clock that load on the machine cannot advance."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator
 from typing import Any

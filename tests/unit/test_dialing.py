@@ -1,7 +1,5 @@
 """The dialer, and that each kind of outgoing connection uses it."""
 
-from __future__ import annotations
-
 import asyncio
 import socket
 from collections.abc import Iterator

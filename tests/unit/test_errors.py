@@ -1,7 +1,5 @@
 """The error table: each status that the server sends maps back to the same class."""
 
-from __future__ import annotations
-
 from kvorum import errors
 from kvorum.client.calls.classify import is_transient
 from kvorum.errors import Code, StatusError, WireError, from_wire, status_of

@@ -1,7 +1,5 @@
 """A reference cycle of few objects and many bytes is freed, in every long-running program."""
 
-from __future__ import annotations
-
 import gc
 import subprocess
 import sys

@@ -1,7 +1,5 @@
 """Histograms: bounds belong to their buckets, nothing is lost behind the last one."""
 
-from __future__ import annotations
-
 from kvorum.histogram import SECONDS, SHORT_SECONDS, Histogram, doubling
 
 

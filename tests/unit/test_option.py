@@ -1,7 +1,5 @@
 """Options declared on dataclass fields."""
 
-from __future__ import annotations
-
 from dataclasses import FrozenInstanceError, dataclass, fields
 from typing import Any
 

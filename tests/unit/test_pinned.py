@@ -1,7 +1,5 @@
 """Pinned paths. tests/unit/embed/test_member_lost_files.py has them in a member."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import Iterator
 from contextlib import ExitStack, closing

@@ -1,7 +1,5 @@
 """The pytest plugin, run by pytester as a user's project would run it."""
 
-from __future__ import annotations
-
 import os
 import re
 import signal

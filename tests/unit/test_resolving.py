@@ -1,5 +1,3 @@
-from __future__ import annotations
-
 import pytest
 
 from kvorum.resolving import dns_resolver, look_up_address, look_up_host, resolve

@@ -1,7 +1,5 @@
 """Work that outlasts the cancellation of its caller."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

@@ -8,8 +8,6 @@ cluster version: a difference from unpatched stock drops a forbidden write, and 
 Source: responses of stock 3.4.23, 3.5.36 and 3.6.16, and what they apply of each other's entries.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable
 from typing import Any, Final, NamedTuple, Protocol, final
 

@@ -3,8 +3,6 @@
 Source: RFC 7518, section 3; RFC 8037; etcd server/auth/options.go.
 """
 
-from __future__ import annotations
-
 import hmac
 from collections.abc import Callable
 from pathlib import Path

@@ -10,8 +10,6 @@ looks at the signature, `alg`, `username`, `revision` and the times, and at noth
 Source: etcd server/auth/jwt.go; golang-jwt 4.5.2 (etcd 3.4, 3.5) and 5 (since 3.6).
 """
 
-from __future__ import annotations
-
 import base64
 import json
 import math

@@ -9,8 +9,6 @@ Stock records nothing during its turn, and sends nothing. So what is recorded ho
 may be incomplete.
 """
 
-from __future__ import annotations
-
 from contextlib import suppress
 from hashlib import sha256
 from typing import Final, final

@@ -1,7 +1,5 @@
 """The options of `kvorum.auth`."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable
 from typing import Final, NamedTuple

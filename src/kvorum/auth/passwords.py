@@ -1,7 +1,5 @@
 """bcrypt password hashes, in the form that Go's bcrypt writes."""
 
-from __future__ import annotations
-
 import hashlib
 import hmac
 import secrets

@@ -10,8 +10,6 @@ Source: 60,000 responses of stock 3.4.23, 3.5.1 and 3.6.16 to random permissions
 the tree, Cormen and others, Introduction to Algorithms, chapters 13 and 14, and etcd pkg/adt (3.7).
 """
 
-from __future__ import annotations
-
 from bisect import bisect_right
 from collections.abc import Iterable, Iterator
 from typing import final

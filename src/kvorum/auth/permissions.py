@@ -8,8 +8,6 @@ alone denied such a transaction would diverge. `permission_tree` decides those.
 Source: responses of stock 3.5.1 and 3.6.16 to random permissions and requests.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from typing import Final, final
 

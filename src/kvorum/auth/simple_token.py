@@ -9,8 +9,6 @@ the letters are secret and compared, so members of both forms accept each other'
 Source: tokens of stock 3.4.23, 3.5.36 and 3.6.16.
 """
 
-from __future__ import annotations
-
 import secrets
 import string
 from collections import OrderedDict

@@ -7,8 +7,6 @@ changes are rare. `kvorum.auth.authorizer` makes the access decisions.
 Source: responses, Raft entries and rows of stock 3.4.23, 3.5.1 and 3.6.
 """
 
-from __future__ import annotations
-
 import re
 from binascii import a2b_base64
 from typing import TYPE_CHECKING, Final, final

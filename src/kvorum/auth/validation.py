@@ -6,8 +6,6 @@ stay alike. When a stock member proposes one, Kvorum rejects it, as 3.4.33 and 3
 Source: etcd server/auth (RoleGrantPermission, UserAdd); golang.org/x/crypto/bcrypt.
 """
 
-from __future__ import annotations
-
 from typing import Any
 
 from kvorum.auth.passwords import PASSWORD_BYTES_MAX

@@ -9,8 +9,6 @@ There a command exits with 128 + the signal's number, which is how a shell repor
 Source: pid_namespaces(7); PEP 540, for `ignore_locale`.
 """
 
-from __future__ import annotations
-
 import _signal as signal  # type: ignore[import-not-found]  # `signal` imports `enum`: several ms
 import os
 import sys

@@ -1,7 +1,5 @@
 """The Auth API: users, roles and permissions (RBAC)."""
 
-from __future__ import annotations
-
 from kvorum.client.calls import methods
 from kvorum.client.calls.call import DEFAULT, Service, Timeout
 from kvorum.proto import rpc_pb2 as rpc

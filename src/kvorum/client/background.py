@@ -1,7 +1,5 @@
 """Background tasks that report their end, and state that belongs to one event loop."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable, Coroutine
 from contextlib import suppress

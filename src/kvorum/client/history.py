@@ -1,7 +1,5 @@
 """What a watch knows of its cluster's history, to notice a restore."""
 
-from __future__ import annotations
-
 from kvorum.proto.rpc_pb2 import ResponseHeader
 
 

@@ -1,7 +1,5 @@
 """The KV API: get, put, delete, transactions and compaction."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncGenerator
 
 from kvorum.client.calls.call import DEFAULT, Service, Timeout

@@ -1,7 +1,5 @@
 """The Lease API: grant, revoke, time to live and keep-alive."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections import deque

@@ -1,7 +1,5 @@
 """`ListWatch`: lists a range, and follows it through reconnects, compactions and restores."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 from operator import itemgetter

@@ -1,7 +1,5 @@
 """The Maintenance API: status, alarms, defragmentation, snapshots and downgrades."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncGenerator
 from dataclasses import dataclass
 from typing import Final

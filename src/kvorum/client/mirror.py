@@ -1,7 +1,5 @@
 """List-then-watch of a prefix, as in etcd's `mirror.Syncer`."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncGenerator
 from typing import TYPE_CHECKING
 

@@ -3,8 +3,6 @@
 Source: etcd client/v3/namespace (which fields are keys).
 """
 
-from __future__ import annotations
-
 from typing import Any
 
 from kvorum.proto.ranges import EVERYTHING_AFTER, prefix_end

@@ -1,7 +1,5 @@
 """The lease of a session, a lock or `Etcd.lease`, from its grant to its revocation."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 from typing import TYPE_CHECKING

@@ -4,8 +4,6 @@ For each page, stock etcd walks over all remaining keys of the range to count th
 fixed size would cost it quadratic time.
 """
 
-from __future__ import annotations
-
 from contextlib import suppress
 from time import monotonic
 from typing import TYPE_CHECKING, Final

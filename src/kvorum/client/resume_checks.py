@@ -5,8 +5,6 @@ have had our number of keys, and our newest key, at the revision where the watch
 the store's own newest key would find more, but stock etcd loads all values to sort a range.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections import deque
 from collections.abc import Callable, Mapping

@@ -1,7 +1,5 @@
 """Progress requests, which let an idle watch resume after its revision has been compacted."""
 
-from __future__ import annotations
-
 import re
 from typing import Final
 

@@ -16,8 +16,6 @@ endpoint may be a load balancer. If no endpoint has a leader, it connects withou
 the history, and soon tries again.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections import OrderedDict, deque
 from collections.abc import Callable

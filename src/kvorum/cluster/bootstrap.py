@@ -6,8 +6,6 @@ ordered by ID, in term 1 and committed. Elections start at term 2.
 Source: docs/facts/disk.md, "Bootstrap entries".
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass
 

@@ -1,7 +1,5 @@
 """The membership in a database file that is opened for reading."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 from kvorum.cluster import v2store

@@ -6,8 +6,6 @@ formulas are part of the peer protocol.
 Source: docs/facts/peer.md, "IDs".
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from hashlib import sha1
 from typing import Final

@@ -3,8 +3,6 @@
 Source: etcd server/config (VerifyBootstrap); texts checked against 3.5.36.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Mapping
 
 from kvorum.cluster.urls import format_initial_cluster, parse_url

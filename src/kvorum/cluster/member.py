@@ -7,8 +7,6 @@ Source: etcd server/etcdserver/api/membership/member.go; docs/facts/disk.md, "Bu
 docs/facts/peer.md, "Configuration changes".
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from typing import Any
 

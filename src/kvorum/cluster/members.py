@@ -11,8 +11,6 @@ Source: etcd server/etcdserver/api/membership; docs/facts/peer.md, "Configuratio
 "Reconfiguration".
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from dataclasses import replace
 from typing import Any

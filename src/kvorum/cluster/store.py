@@ -10,8 +10,6 @@ Writes go into the backend's open transaction; the caller commits.
 Source: docs/facts/disk.md, "Buckets".
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from typing import Protocol
 

@@ -5,8 +5,6 @@ URLs stay strings: member IDs hash their text, and a listener needs only host an
 Source: etcd client/pkg/types (URLs, URLsMap), Go net/url; texts checked against 3.5.1.
 """
 
-from __future__ import annotations
-
 import re
 import string
 from collections.abc import Iterable, Mapping

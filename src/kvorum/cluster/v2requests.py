@@ -6,8 +6,6 @@
 Source: docs/facts/peer.md, "Publishing"; docs/facts/disk.md, "Entry payloads".
 """
 
-from __future__ import annotations
-
 import json
 import re
 from dataclasses import dataclass

@@ -7,8 +7,6 @@ v2 user keys in `user_keys`.
 Source: docs/facts/disk.md, "v2 store".
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from dataclasses import dataclass, field
 from typing import Any

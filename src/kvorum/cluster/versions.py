@@ -5,8 +5,6 @@ Pure functions: the server fetches the versions and proposes the result.
 Source: docs/facts/peer.md, "Cluster version" and "Downgrades".
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from typing import Final
 

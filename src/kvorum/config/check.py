@@ -3,8 +3,6 @@
 Source: docs/facts/flags.md, "Invalid settings"; order and texts checked against 3.5.1.
 """
 
-from __future__ import annotations
-
 import ipaddress
 from collections.abc import Iterable
 from dataclasses import fields

@@ -3,8 +3,6 @@
 Source: etcd server/etcdmain/config.go; texts checked against 3.6, with their small differences.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 from kvorum.proto.versions import Version

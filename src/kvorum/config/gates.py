@@ -3,8 +3,6 @@
 Source: etcd server/features/etcd_features.go (3.6); docs/facts/flags.md, "Flags".
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping
 from dataclasses import fields
 from typing import NamedTuple

@@ -8,8 +8,6 @@ URLs on loopback, and peer certificates with only `http` peer URLs, which a memb
 peers that have already moved to `https`.
 """
 
-from __future__ import annotations
-
 import ipaddress
 import re
 from collections.abc import Iterator, Mapping

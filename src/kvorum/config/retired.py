@@ -6,8 +6,6 @@ feature. `kvorum.proto.flag_versions` records which versions have it.
 Source: `etcd --help` of 3.2.21, 3.3.15, 3.4.23 and 3.5.1.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping
 from dataclasses import replace
 from functools import cache

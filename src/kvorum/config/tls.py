@@ -6,8 +6,6 @@ same, and its sample configuration file sets all of them.
 Source: etcd client/pkg/tlsutil, Go crypto/tls; texts checked against 3.6.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 from kvorum.errors import ConfigError

@@ -3,8 +3,6 @@
 Source: Go's package flag, which reduces strconv's errors to two texts; checked against etcd 3.5.1.
 """
 
-from __future__ import annotations
-
 import re
 
 from kvorum.errors import ConfigError

@@ -5,8 +5,6 @@ would meet the first one's change as a conflict. So a page names each write, and
 first result. If the member's reply was lost, only the keys can tell.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable
 from contextlib import suppress

@@ -3,8 +3,6 @@
 An endpoint may come to lead to another cluster, as a forwarded port does.
 """
 
-from __future__ import annotations
-
 from contextvars import ContextVar
 
 from kvorum.client.calls.call import DEFAULT, Timeout

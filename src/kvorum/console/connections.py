@@ -3,8 +3,6 @@
 uvicorn has no timeout until its first response, and sees no connection before its TLS handshake.
 """
 
-from __future__ import annotations
-
 import asyncio
 import socket
 from contextlib import suppress

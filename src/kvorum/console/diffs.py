@@ -1,7 +1,5 @@
 """The diff of two values: the changed lines, and the changes within each."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from itertools import zip_longest
 

@@ -4,8 +4,6 @@ The token travels in a header and not in a cookie, which the browser would also 
 of the host. So no other site can make a browser send it. The page has no data, and needs none.
 """
 
-from __future__ import annotations
-
 import hmac
 import re
 from dataclasses import dataclass

@@ -4,8 +4,6 @@ Lexers are regular expressions, and a hostile value can keep one busy for minute
 would hold the GIL, and could not be stopped. See `kvorum.console.syntax` for the other side.
 """
 
-from __future__ import annotations
-
 import faulthandler
 import json
 import sys

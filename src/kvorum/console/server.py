@@ -1,7 +1,5 @@
 """The console's listener: loopback, or any address with TLS."""
 
-from __future__ import annotations
-
 import asyncio
 import secrets
 import socket

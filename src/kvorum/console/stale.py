@@ -1,7 +1,5 @@
 """Reading without a quorum: a member answers from its own copy, which may be out of date."""
 
-from __future__ import annotations
-
 from kvorum.client.calls.call import DEFAULT, Timeout
 from kvorum.console.cluster_id import CheckedKV
 from kvorum.proto.rpc_pb2 import RangeRequest, RangeResponse

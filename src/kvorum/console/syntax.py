@@ -1,7 +1,5 @@
 """Highlighting and syntax checks in bounded time, by a `kvorum.console.lexer` process."""
 
-from __future__ import annotations
-
 import asyncio
 import atexit
 import json

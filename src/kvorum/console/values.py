@@ -1,7 +1,5 @@
 """A value as text, JSON, YAML, a hex dump or a Kubernetes object."""
 
-from __future__ import annotations
-
 import re
 from functools import cached_property
 from typing import Any

@@ -11,8 +11,6 @@ Source: docs/facts/disk.md, "Data directory", "Buckets", "Stored membership" and
 versions".
 """
 
-from __future__ import annotations
-
 import os
 from dataclasses import dataclass
 from pathlib import Path

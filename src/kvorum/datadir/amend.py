@@ -4,8 +4,6 @@ They are in no Raft entry. That is safe because a restored Raft log begins with 
 later member gets the database itself.
 """
 
-from __future__ import annotations
-
 from contextlib import closing
 from pathlib import Path
 

@@ -7,8 +7,6 @@ The hashes cover rows as they are stored. Unlike HashKV they need no key index, 
 when a compaction deletes rows. No offline operation does that.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping
 from dataclasses import asdict, dataclass, replace
 from hashlib import sha256

@@ -3,8 +3,6 @@
 `kvorum.storage.lmdb.conversion` has the steps.
 """
 
-from __future__ import annotations
-
 from functools import partial
 from pathlib import Path
 from typing import Final

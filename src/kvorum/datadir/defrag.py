@@ -6,8 +6,6 @@ crash at any point leaves either the old or the new database.
 Source: docs/facts/disk.md, "Defragmentation".
 """
 
-from __future__ import annotations
-
 import os
 from dataclasses import dataclass
 from pathlib import Path

@@ -7,8 +7,6 @@ Source: docs/facts/disk.md, "WAL records", "Entry payloads" and "Buckets"; docs/
 "Raft requests".
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from dataclasses import dataclass, field
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Decodes the payloads of WAL records for display, with secrets redacted."""
 
-from __future__ import annotations
-
 from typing import Any, Final
 
 from google.protobuf.message import DecodeError as ProtobufDecodeError

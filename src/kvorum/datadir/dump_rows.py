@@ -1,7 +1,5 @@
 """Decodes the rows of the database's buckets for display."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Callable
 from typing import Any, Final

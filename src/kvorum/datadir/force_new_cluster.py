@@ -12,8 +12,6 @@ removal of this member, which would leave no cluster: it is replaced with an emp
 Source: etcd server (restartAsStandaloneNode); seen on 3.5.1.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 
 from kvorum.cluster.ids import hex_id

@@ -5,8 +5,6 @@ Leases, alarms, users, roles, the cluster version and the rest of `meta` are unc
 Source: docs/facts/disk.md, "Buckets" and "Restored directories".
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 from kvorum.cluster.bootstrap import BOOTSTRAP_TERM, Bootstrap

@@ -11,8 +11,6 @@ A file is a sequence of records, each with a header, a key and a value:
 Revisions and times ascend. Concatenated files form a valid file; duplicates are ignored.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from pathlib import Path
 from struct import Struct

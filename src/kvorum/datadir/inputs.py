@@ -4,8 +4,6 @@ The formats are a snapshot (bbolt followed by a SHA-256), and a plain copy of `m
 (bbolt, or the LMDB of Kvorum up to 0.8.0).
 """
 
-from __future__ import annotations
-
 import fcntl
 import os
 from pathlib import Path

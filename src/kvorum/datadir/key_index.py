@@ -4,8 +4,6 @@ It holds only the latest row of each live key: about 150 bytes plus the key. A m
 from the file needs more.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 from kvorum.mvcc.keyvalue import summary_of

@@ -16,8 +16,6 @@ Source: docs/facts/disk.md, "WAL replay", "v2 store", "Buckets" and "Storage
 versions"; stock's startup errors checked with 3.4.23 and 3.5.1.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from pathlib import Path
 

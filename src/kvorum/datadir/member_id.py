@@ -12,8 +12,6 @@ The ID is in every WAL segment. The steps, each of which leaves a directory that
        committed entries that replace the old member with the new one. The next start applies them.
 """
 
-from __future__ import annotations
-
 import shutil
 from dataclasses import replace
 from pathlib import Path

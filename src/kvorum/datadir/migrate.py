@@ -9,8 +9,6 @@ Source: etcd etcdutl/etcdutl/migrate_command.go, server/storage/schema; docs/fac
 "Storage versions"; docs/facts/commands.md, "etcdutl".
 """
 
-from __future__ import annotations
-
 import os
 from contextlib import suppress
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Restores the ownership of files that root has written into a data directory."""
 
-from __future__ import annotations
-
 import os
 from pathlib import Path
 from typing import Final

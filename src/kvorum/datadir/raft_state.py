@@ -5,8 +5,6 @@ stock etcd, or have no database yet. It keeps no request, because a Pod's superv
 memory limit with a member that holds them all.
 """
 
-from __future__ import annotations
-
 import sys
 from contextlib import suppress
 from pathlib import Path

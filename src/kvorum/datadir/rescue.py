@@ -7,8 +7,6 @@ A key whose newest row is lost is left out. The damaged row itself names its key
 index does. If neither can, the report says which keys may have an older value.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import suppress
 from dataclasses import dataclass, field

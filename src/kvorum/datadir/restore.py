@@ -8,8 +8,6 @@ Source: etcdutl 3.5.1 (texts, order of checks, log lines); docs/facts/disk.md, "
 directories"; `--bump-revision` and `--mark-compacted`: etcd pull request 16029.
 """
 
-from __future__ import annotations
-
 import os
 from collections.abc import Callable
 from dataclasses import dataclass, replace

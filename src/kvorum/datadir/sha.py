@@ -1,7 +1,5 @@
 """Verifies a snapshot's trailing SHA-256 concurrently with other work on the file."""
 
-from __future__ import annotations
-
 from hashlib import sha256
 from pathlib import Path
 from threading import Event, Thread

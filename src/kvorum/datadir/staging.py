@@ -13,8 +13,6 @@ A staging directory is flocked by its process, so the next restore can delete th
 one.
 """
 
-from __future__ import annotations
-
 import fcntl
 import os
 import re

@@ -3,8 +3,6 @@
 Source: etcdutl 3.5.1 and 3.6; docs/facts/disk.md, "Snapshot status" and "Hashes".
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from itertools import chain
 from pathlib import Path

@@ -10,8 +10,6 @@ Entries after the consistent index are applied later, by normal startup.
 Source: docs/facts/disk.md, "Stored membership" and "Restored directories".
 """
 
-from __future__ import annotations
-
 from contextlib import suppress
 from dataclasses import dataclass, field
 from pathlib import Path

@@ -4,8 +4,6 @@ The lock is the database flock that both Kvorum and stock members take, so a mem
 tool exclude each other.
 """
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import Self
 

@@ -10,8 +10,6 @@ unconditional deletes are applied.
 Source: etcd server/etcdserver/api/v2store; paths and requests checked with 3.4.23 and 3.5.1.
 """
 
-from __future__ import annotations
-
 import json
 from pathlib import Path
 from typing import Any, Final

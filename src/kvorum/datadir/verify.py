@@ -5,8 +5,6 @@ Read-only. Works on data directories of Kvorum and of stock etcd.
 Source: docs/facts/disk.md, "WAL replay" and "Storage versions".
 """
 
-from __future__ import annotations
-
 import errno
 from collections.abc import Callable
 from contextlib import suppress

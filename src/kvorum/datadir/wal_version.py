@@ -3,8 +3,6 @@
 Source: etcd server/storage/wal/version.go.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from typing import Final
 

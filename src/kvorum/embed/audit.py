@@ -1,7 +1,5 @@
 """Setup of the audit log (`--audit-log`)."""
 
-from __future__ import annotations
-
 import asyncio
 
 from kvorum.config.config import Config

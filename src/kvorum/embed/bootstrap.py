@@ -10,8 +10,6 @@ Source: docs/facts/peer.md, "Bootstrap and join"; etcd server/config (VerifyBoot
 server/embed; texts checked against 3.5.1.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Sequence
 from contextlib import closing

@@ -6,8 +6,6 @@ until `size` members have. The first `size` members form the cluster; later ones
 Source: etcd server/etcdserver/api, v3discovery and v2discovery (3.6, read); texts from there.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable
 

@@ -1,7 +1,5 @@
 """The interface and data types shared by v2 and v3 discovery."""
 
-from __future__ import annotations
-
 from typing import NamedTuple, Protocol
 
 from kvorum.errors import ConfigError

@@ -7,8 +7,6 @@ URLs as they appear in the records.
 Source: etcd client/pkg/srv (GetCluster), server/embed; texts checked against 3.5.1.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from itertools import count
 

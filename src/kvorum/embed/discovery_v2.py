@@ -8,8 +8,6 @@ The URL includes the token, as in `http://10.0.0.9:2379/v2/keys/discovery/6c007a
 Source: etcd server/etcdserver/api/v2discovery (3.6, read); responses checked against 3.5.1.
 """
 
-from __future__ import annotations
-
 import asyncio
 import json
 import socket

@@ -6,8 +6,6 @@
 Source: etcd server/etcdserver/api/v3discovery (3.6, read).
 """
 
-from __future__ import annotations
-
 from kvorum.client import Client, ClientOptions, TlsOptions, prefix_end
 from kvorum.config.config import Config
 from kvorum.embed.discovery_registry import SIZE_NOT_FOUND, Registered, Registry, size_of

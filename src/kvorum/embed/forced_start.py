@@ -9,8 +9,6 @@ A member that is down cannot be told from one that is lost, so it is still remov
 disaster. `kvorum doctor` reports the flag before that can happen.
 """
 
-from __future__ import annotations
-
 import asyncio
 from contextlib import closing
 from dataclasses import replace

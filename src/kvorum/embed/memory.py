@@ -7,8 +7,6 @@ no RAM.
 Source: mlockall(2); etcd server/storage/backend locks the pages of bbolt.
 """
 
-from __future__ import annotations
-
 import ctypes
 import os
 from typing import Final

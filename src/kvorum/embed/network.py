@@ -1,7 +1,5 @@
 """Wires the peer transport and the peer API client to a member."""
 
-from __future__ import annotations
-
 from kvorum.config.config import Config
 from kvorum.embed.open_files import reserved_connections_max
 from kvorum.embed.tls import Security

@@ -10,8 +10,6 @@ It is called in process, so it needs no credentials. It exits when its stdin is 
 outlives its parent. After a failure, the last line on stderr is the reason.
 """
 
-from __future__ import annotations
-
 import asyncio
 import os
 import sys

@@ -1,7 +1,5 @@
 """The file descriptor limit, and the connection limits derived from it."""
 
-from __future__ import annotations
-
 import contextlib
 import resource
 import sys

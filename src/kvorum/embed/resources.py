@@ -4,8 +4,6 @@ A start gets them only from `load_resources`, and the preflight of `kvorum migra
 function. So whatever is added to it is checked before a migration stops a member.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from dataclasses import fields, replace
 from pathlib import Path

@@ -3,8 +3,6 @@
 Source: sd_notify(3).
 """
 
-from __future__ import annotations
-
 import os
 import socket
 

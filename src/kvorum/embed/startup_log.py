@@ -3,8 +3,6 @@
 Source: etcd server/embed/etcd.go; names, order and formats checked against 3.5.36 and 3.6.
 """
 
-from __future__ import annotations
-
 import os
 import sys
 from typing import Any, Final

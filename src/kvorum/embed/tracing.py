@@ -8,8 +8,6 @@ only here, on first use.
 Source: etcd server/embed/config_tracing.go; names and attributes: otelgrpc.
 """
 
-from __future__ import annotations
-
 import asyncio
 import threading
 from collections.abc import Mapping

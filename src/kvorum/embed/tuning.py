@@ -1,7 +1,5 @@
 """Process-wide interpreter settings for low request latency, in force while a member runs."""
 
-from __future__ import annotations
-
 import gc
 import sys
 import threading

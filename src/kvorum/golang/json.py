@@ -7,8 +7,6 @@ so on. Fields are ordered by number, which in all responses is Go's order of dec
 Source: Go 1.16 encoding/json; gogo/protobuf's struct tags, as stock etcdctl 3.5.1 prints them.
 """
 
-from __future__ import annotations
-
 import json
 import re
 from binascii import b2a_base64

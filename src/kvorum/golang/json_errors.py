@@ -1,7 +1,5 @@
 """The text of Go's `json.UnmarshalTypeError`."""
 
-from __future__ import annotations
-
 
 def describe_type_error(value: object, target: str, *, show_number: bool = False) -> str:
     """Return Go's error for a JSON value that does not fit its target.

@@ -6,8 +6,6 @@ It costs 0.3 µs a character, up to `EXPLAINED_CHARS_MAX`.
 Source: texts of Go's encoding/json, as stock etcd 3.5.1 shows them.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 from kvorum.golang.quote import quote_first_byte

@@ -7,8 +7,6 @@ Source: pattern-defeating quicksort (Peters, 2021) with the parameters of Go 1.1
 `tests/unit/golang/test_sort.py` compares it with the Go toolchain.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable
 from typing import Final
 

@@ -3,8 +3,6 @@
 Source: Go time (Duration.String), strconv (FormatFloat); dustin/go-humanize (Bytes).
 """
 
-from __future__ import annotations
-
 import math
 
 NS_PER_S = 1_000_000_000

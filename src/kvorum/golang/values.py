@@ -7,8 +7,6 @@ Source: Go 1.16 strconv (ParseInt, ParseUint, ParseBool) and time (ParseDuration
 were compared with those of stock etcdctl 3.5.
 """
 
-from __future__ import annotations
-
 import re
 
 from kvorum.golang.quote import quote

@@ -7,8 +7,6 @@ the first document. Rare syntax that only go-yaml accepts remains an error, such
 Source: sigs.k8s.io/yaml 1.4.0; checked against etcd 3.6.
 """
 
-from __future__ import annotations
-
 import base64
 import io
 import math

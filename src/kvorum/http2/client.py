@@ -8,8 +8,6 @@ Requests never use the server's dynamic table, so their header blocks can be pre
 Source: RFC 9113; the numbers in comments are its sections.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 from kvorum.http2.errors import ErrorCode, Http2Error

@@ -17,8 +17,6 @@ while the socket is not writable.
 Source: RFC 9113; the numbers in comments are its sections.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Final
 

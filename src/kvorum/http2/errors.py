@@ -3,8 +3,6 @@
 Source: RFC 9113, section 7.
 """
 
-from __future__ import annotations
-
 from enum import IntEnum
 
 from kvorum.errors import KvorumError

@@ -3,8 +3,6 @@
 Source: RFC 9113, sections 4, 6 and 7.
 """
 
-from __future__ import annotations
-
 from struct import Struct
 
 from kvorum.http2.errors import ErrorCode, Http2Error

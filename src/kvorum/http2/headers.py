@@ -1,7 +1,5 @@
 """Decoded header lists and their validation."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Sequence
 

@@ -9,8 +9,6 @@ used, because importing them takes as long as a whole run of stock etcdctl.
 Source: RFC 7541; the numbers in comments are its sections.
 """
 
-from __future__ import annotations
-
 from functools import lru_cache
 
 from kvorum.http2.errors import ErrorCode, Http2Error

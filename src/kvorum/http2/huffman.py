@@ -6,8 +6,6 @@ tree is numbered by its bits after a leading 1, so the root is 1.
 Source: RFC 7541, 5.2 and appendix B.
 """
 
-from __future__ import annotations
-
 from kvorum.static import Final
 
 _CODE_BITS: Final = (

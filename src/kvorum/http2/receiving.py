@@ -3,8 +3,6 @@
 Source: RFC 9113; the numbers in comments are its sections.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 from kvorum.http2 import hpack

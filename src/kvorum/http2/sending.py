@@ -15,8 +15,6 @@ Invariants
 Source: RFC 9113; the numbers in comments are its sections.
 """
 
-from __future__ import annotations
-
 from collections import OrderedDict
 from collections.abc import Callable
 

@@ -4,8 +4,6 @@ Data beyond the client's windows waits in `Stream.pending`: at most `Limits.stre
 plus whatever a sender adds after `Stream.send` has returned False.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Callable, Sequence
 

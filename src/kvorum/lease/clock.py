@@ -4,8 +4,6 @@ A leader with a blocked event loop keeps its leadership (`server/replication/hea
 but cannot read renewals. If that time counted, it would revoke leases that were renewed in time.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Final, final
 

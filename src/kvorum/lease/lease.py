@@ -3,8 +3,6 @@
 Source: docs/facts/disk.md, "Buckets".
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from itertools import filterfalse
 from math import ceil, inf

@@ -18,8 +18,6 @@ Invariants
 Source: docs/facts/client.md, "Leases"; docs/facts/disk.md, "Buckets"; edge cases as in stock 3.5.1.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from math import ceil, inf
 from typing import TYPE_CHECKING, Final, final

@@ -4,8 +4,6 @@ An entry is current only while its lease has the same due time. So a renewal cos
 entry surfaces at the old time and is pushed again. Renewals are far more frequent than that.
 """
 
-from __future__ import annotations
-
 from heapq import heapify, heappop, heappush
 from math import inf
 from typing import TYPE_CHECKING, Final, final

@@ -4,8 +4,6 @@ If the disk is too slow or fails, lines are dropped. The count is written to the
 possible (`{"ts":"…","dropped":1234}`) and to the server log.
 """
 
-from __future__ import annotations
-
 import json
 import os
 from datetime import UTC, datetime

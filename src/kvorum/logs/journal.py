@@ -7,8 +7,6 @@ name). As in etcd, a line that cannot be sent goes to stderr.
 Source: systemd, "Native Journal Protocol"; etcd client/pkg/logutil; error checked against 3.5.1.
 """
 
-from __future__ import annotations
-
 import errno
 import os
 import socket

@@ -4,8 +4,6 @@ Whoever logs never waits for a reader or a disk. A line that finds the queue ful
 written, is dropped and counted. Each output has its own queue, so a blocked one affects no other.
 """
 
-from __future__ import annotations
-
 import atexit
 import time
 from collections import Counter

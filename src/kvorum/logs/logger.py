@@ -18,8 +18,6 @@ including an exception, is logged as its `str()`. Fields with names such as `pas
 are redacted.
 """
 
-from __future__ import annotations
-
 import sys
 import time
 import traceback

@@ -3,8 +3,6 @@
 Source: docs/facts/flags.md, "Flags"; texts checked against 3.5.1.
 """
 
-from __future__ import annotations
-
 from kvorum.logs.rotation import LOG_ROTATION
 from kvorum.option import Options, Section, option, part, unsupported
 

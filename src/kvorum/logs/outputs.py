@@ -14,8 +14,6 @@ Each output is written by its own thread (`line_queue`), so logging never stops 
 Source: docs/facts/flags.md, "Log lines"; error texts checked against 3.5.1.
 """
 
-from __future__ import annotations
-
 import json
 import logging
 import os

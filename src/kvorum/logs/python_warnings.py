@@ -1,7 +1,5 @@
 """Routes Python warnings to the server log, whose format they would otherwise break."""
 
-from __future__ import annotations
-
 import os
 import warnings
 

@@ -9,8 +9,6 @@ A background thread compresses and deletes old files, so logging never waits for
 Source: docs/facts/flags.md, "Log lines"; errors and files checked against 3.5.1.
 """
 
-from __future__ import annotations
-
 import contextlib
 import gzip
 import json

@@ -4,8 +4,6 @@ Python's buffered files are avoided: a thread that is blocked in one holds its l
 interpreter needs to shut down.
 """
 
-from __future__ import annotations
-
 import io
 import os
 import select

@@ -7,8 +7,6 @@ Source: docs/facts/client.md, "Reading keys", "Changing keys" and "Transactions"
 as in stock 3.5.1 and 3.4.23.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Final
 

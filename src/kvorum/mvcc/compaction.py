@@ -14,8 +14,6 @@ Each page is then copied once.
 Source: docs/facts/disk.md, "Compaction".
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable
 from time import monotonic, time_ns
 from typing import TYPE_CHECKING, Final

@@ -7,8 +7,6 @@ defragmentation. Members that ran the same two compactions have the same hash.
 Source: docs/facts/disk.md, "Hashes".
 """
 
-from __future__ import annotations
-
 from collections import deque
 from functools import cached_property
 from typing import TYPE_CHECKING, Final, NamedTuple

@@ -6,8 +6,6 @@ ends the scan.
 Source: docs/facts/client.md, "Transactions"; responses of stock 3.5.1 and 3.4.23.
 """
 
-from __future__ import annotations
-
 import operator
 from collections.abc import Callable, Iterable
 from itertools import repeat

@@ -6,8 +6,6 @@ An event is encoded once, however many watchers receive it.
 Source: etcd api/mvccpb/kv.proto (Event), api/etcdserverpb/rpc.proto (WatchResponse.events = 11).
 """
 
-from __future__ import annotations
-
 from kvorum.proto.wire import LAST, varint
 
 

@@ -5,8 +5,6 @@ list of bytes is never part of a cycle, so it can be untracked, as Python does f
 counting still frees it.
 """
 
-from __future__ import annotations
-
 import gc
 from typing import Final
 

@@ -7,8 +7,6 @@ Source: docs/facts/disk.md, "Hashes"; checked against live 3.5.1 and 3.4.23 memb
 `tests/interop/test_stock_hash.py`.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_left
 from collections.abc import Container, Iterator, Sequence
 from itertools import chain

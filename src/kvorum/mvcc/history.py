@@ -1,7 +1,5 @@
 """Reads past changes from the backend's rows, for unsynced watchers."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import TYPE_CHECKING, Final
 

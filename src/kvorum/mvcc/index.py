@@ -20,8 +20,6 @@ Invariants
 Source: docs/facts/disk.md, "Compaction".
 """
 
-from __future__ import annotations
-
 from bisect import bisect_right
 from collections.abc import Iterable, Iterator
 from itertools import chain, islice

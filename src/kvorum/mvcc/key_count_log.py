@@ -10,8 +10,6 @@ Cost: one append per change (0.15 µs, about 17 bytes; twice that once sorted). 
 the chunks after R plus at most `CHUNK_CHANGES` entries: about 2 µs per 1,024 changes since R.
 """
 
-from __future__ import annotations
-
 import sys
 from array import array
 from bisect import bisect_left, bisect_right

@@ -7,8 +7,6 @@ faster than decoding varints in pure Python.
 Source: etcd api/mvccpb/kv.proto; docs/facts/disk.md, "Buckets".
 """
 
-from __future__ import annotations
-
 from types import FunctionType
 from typing import Final
 

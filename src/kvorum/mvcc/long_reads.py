@@ -15,8 +15,6 @@ response (`mvcc.response_body`), and beyond `HELD_BYTES_MAX` only those: gRPC se
 so the values are read once for that, and again as the client takes them.
 """
 
-from __future__ import annotations
-
 from collections.abc import Generator, Iterable, Iterator, Sequence
 from heapq import merge
 from itertools import islice

@@ -10,8 +10,6 @@ Invariants
     I3  whatever changes or moves a record clears `_found_key`
 """
 
-from __future__ import annotations
-
 from bisect import bisect_left, bisect_right
 from collections.abc import Iterable, Iterator
 from io import BytesIO

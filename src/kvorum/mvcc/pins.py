@@ -5,8 +5,6 @@ but not for ever, because meanwhile the database grows towards its quota. After 
 revokes them. So a holder looks at `is_revoked` before each step.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 WAIT_S_MAX: Final = 60.0

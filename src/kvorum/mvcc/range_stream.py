@@ -15,8 +15,6 @@ and otherwise reject it like any other order.
 Source: etcd 3.7 (documentation of RangeStream, and what its server sends).
 """
 
-from __future__ import annotations
-
 from collections.abc import Generator, Iterator
 from typing import Final
 

@@ -13,8 +13,6 @@ The form is canonical: equal revisions give equal records. With many older row k
 only `ELSEWHERE`, and they are in `KeyIndex.histories`.
 """
 
-from __future__ import annotations
-
 from struct import Struct
 from typing import Final
 

@@ -4,8 +4,6 @@ A lock or an election asks for the oldest or newest of all its waiters, so the c
 is not returned decides its speed. The numbers stay big-endian bytes, which compare alike.
 """
 
-from __future__ import annotations
-
 from itertools import compress
 from typing import Final
 

@@ -10,8 +10,6 @@ Source: docs/facts/client.md, "Reading keys" and "Changing keys"; order of check
 sub-headers as in stock 3.5.1 and 3.4.23 (`tests/interop/test_stock_hash.py` compares the bytes).
 """
 
-from __future__ import annotations
-
 import math
 from typing import Any, Final, NamedTuple
 

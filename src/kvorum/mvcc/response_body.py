@@ -5,8 +5,6 @@ revision only once it depends on rows. One that has all of its bytes delays no c
 to keep them after one.
 """
 
-from __future__ import annotations
-
 import sys
 from collections.abc import Iterator, Mapping
 from typing import NamedTuple

@@ -6,8 +6,6 @@ snapshot is indexed in steps while the member serves (`read_index`).
 Source: docs/facts/disk.md, "Revisions".
 """
 
-from __future__ import annotations
-
 import heapq
 from bisect import bisect
 from collections.abc import Callable, Generator, Iterable, Iterator, Sequence

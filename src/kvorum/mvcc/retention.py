@@ -9,8 +9,6 @@ is that of 3.6, where 3.5.1 disables compaction. Values with which stock misbeha
 retentions, periods too short to divide by ten) are rejected.
 """
 
-from __future__ import annotations
-
 import re
 from dataclasses import dataclass
 from typing import Final

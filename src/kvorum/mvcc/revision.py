@@ -6,8 +6,6 @@ tombstone has an 18th byte, `t`. Row keys sort like revisions, so the index stor
 Source: docs/facts/disk.md, "Revisions".
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 from kvorum.errors import CorruptionError

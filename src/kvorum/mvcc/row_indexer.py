@@ -1,7 +1,5 @@
 """Fills an empty key index with the rows of the bucket `key`. `restore` drives it."""
 
-from __future__ import annotations
-
 from kvorum.mvcc.index import KeyIndex
 from kvorum.mvcc.keyvalue import key_of, summary_of
 from kvorum.mvcc.record import TOMBSTONE_NUMBERS, first_known, is_alive

@@ -4,8 +4,6 @@ A compaction can drop millions of rows. As objects in a heap, each would take 64
 k-way merge: each batch is sorted into one string, a *run*, and the heap has one entry per run.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from heapq import heappop, heappush, heapreplace
 from io import BytesIO

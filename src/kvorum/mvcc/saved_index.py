@@ -15,8 +15,6 @@ of the database that has the mark has all those rows.
 See docs/internals/database.md.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterator
 from dataclasses import dataclass
 from itertools import repeat

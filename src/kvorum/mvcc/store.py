@@ -10,8 +10,6 @@ schedules.
 Source: docs/facts/disk.md, "Revisions" and "Compaction".
 """
 
-from __future__ import annotations
-
 import sys
 from collections import deque
 from collections.abc import Callable, Iterator, Sequence, Sized

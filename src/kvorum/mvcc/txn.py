@@ -10,8 +10,6 @@ Source: docs/facts/client.md, "Transactions"; order of checks, timing of nested 
 response headers as in stock 3.5.1 and 3.4.23.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator
 from typing import Any, Final
 

@@ -14,8 +14,6 @@ one of the original's writes at the top level, where every version checks it.
 Source: stock 3.5.1 and 3.6.16 in mixed clusters (`tests/interop/test_mixed_differential.py`).
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 from kvorum.errors import KeyNotFoundError

@@ -5,8 +5,6 @@ recognized by its bytes (`proto/fast_path.py`), which also validates and parses 
 apply the entry as `txn` does; `tests/unit/mvcc/test_txn_fast_path.py` checks that both agree.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 from kvorum.errors import CorruptionError, LeaseNotFoundError

@@ -8,8 +8,6 @@ If the response may be too large, it then measures that of the branch which woul
 rejects the transaction instead of deleting what it could not return.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_left
 from collections.abc import Generator, Sequence
 from itertools import accumulate, chain

@@ -6,8 +6,6 @@ rows as that version.
 Source: docs/facts/disk.md, "Compaction" and "Hashes".
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass, replace
 
 from kvorum.storage.buckets import CONSISTENT_INDEX, STORAGE_VERSION, TERM

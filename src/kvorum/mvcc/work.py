@@ -4,8 +4,6 @@ Limits on reads apply to this count, not to an estimate: the number of live keys
 tombstones, large values, or the changes since an older revision.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 VALUE_WORK: Final = 4

@@ -3,8 +3,6 @@
 Source: docs/facts/disk.md, "Revisions".
 """
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, Final
 
 from kvorum.clock import let_threads_run

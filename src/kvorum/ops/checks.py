@@ -1,7 +1,5 @@
 """The safety checks of one run: those that the operator skips, and those that could not be made."""
 
-from __future__ import annotations
-
 from collections.abc import Set
 from dataclasses import dataclass, field
 

@@ -1,7 +1,5 @@
 """Parsing of a running member's command line."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Sequence
 from pathlib import PurePath

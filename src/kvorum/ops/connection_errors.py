@@ -1,7 +1,5 @@
 """Translates common connection errors into messages that name the flag to fix."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from kvorum.client import (

@@ -1,7 +1,5 @@
 """Reads the YAML files of etcd and Kubernetes as those programs do."""
 
-from __future__ import annotations
-
 import json
 from contextlib import suppress
 from pathlib import Path

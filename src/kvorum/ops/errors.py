@@ -1,7 +1,5 @@
 """The errors of cluster operations, and their progress callback."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 from kvorum.errors import KvorumError

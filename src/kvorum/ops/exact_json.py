@@ -1,7 +1,5 @@
 """JSON that is read and written without changing a number or dropping a repeated name."""
 
-from __future__ import annotations
-
 import json
 import os
 from collections.abc import Callable, Iterable

@@ -1,7 +1,5 @@
 """Detects endpoints that belong to another cluster, even to one with the same ID."""
 
-from __future__ import annotations
-
 from contextlib import suppress
 
 from kvorum.client import Client

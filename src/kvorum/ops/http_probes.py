@@ -1,7 +1,5 @@
 """HTTP probes of a member: metrics, cluster version, clock, command line and certificate."""
 
-from __future__ import annotations
-
 import http.client
 import json
 import re

@@ -1,7 +1,5 @@
 """Detects whether a member is Kvorum or stock etcd."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from kvorum.client import Client

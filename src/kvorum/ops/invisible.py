@@ -1,7 +1,5 @@
 """Characters that a browser hides, or reorders a text for."""
 
-from __future__ import annotations
-
 import re
 from typing import Final
 

@@ -1,7 +1,5 @@
 """What a command passes to an operation on a running cluster."""
 
-from __future__ import annotations
-
 import asyncio
 from dataclasses import dataclass
 

@@ -3,8 +3,6 @@
 It holds key names and members' environment variables, so only its owner can read it.
 """
 
-from __future__ import annotations
-
 import fcntl
 import json
 import os

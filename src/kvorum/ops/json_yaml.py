@@ -3,8 +3,6 @@
 A YAML library would round numbers and drop duplicates, and takes ten times as long.
 """
 
-from __future__ import annotations
-
 import json
 import re
 from typing import Any

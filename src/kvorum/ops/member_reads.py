@@ -1,7 +1,5 @@
 """Requests to one member. They share the client's connections and its auth token."""
 
-from __future__ import annotations
-
 import asyncio
 from typing import Final
 

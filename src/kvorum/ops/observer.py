@@ -3,8 +3,6 @@
 Only a question starts a poll, because reading the alarms is a Raft proposal.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager

@@ -1,7 +1,5 @@
 """Waiting for a condition, up to a deadline, or for the first of several coroutines."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable, Coroutine
 from typing import Any, Final

@@ -1,7 +1,5 @@
 """The backend quota: a member's usage, and the NOSPACE alarm."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Sequence
 from typing import Final

@@ -11,8 +11,6 @@ A journal exists while a step is unverified, or a loss unacknowledged, and at no
 next run can trust one that it finds, and a finished command leaves nothing behind.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable, Iterator, Sequence, Set
 from contextlib import contextmanager, suppress

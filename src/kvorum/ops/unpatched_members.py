@@ -10,8 +10,6 @@ Later releases of stock still let a user read beyond its permissions, which make
 Source: etcd's changelogs of 3.4.44, 3.5.30, 3.6.11, 3.5.37, 3.6.18 and 3.7.5.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from typing import Final, NamedTuple

@@ -3,8 +3,6 @@
 Source: docs/facts/peer.md, "Endpoints" and "Bootstrap and join".
 """
 
-from __future__ import annotations
-
 import json
 from collections.abc import Sequence
 from contextlib import closing, suppress

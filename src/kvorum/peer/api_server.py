@@ -3,8 +3,6 @@
 Source: docs/facts/peer.md, "Endpoints".
 """
 
-from __future__ import annotations
-
 import json
 from collections.abc import Awaitable, Callable
 from dataclasses import asdict

@@ -1,7 +1,5 @@
 """Receivers of request bodies on the peer port."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable
 from functools import partial

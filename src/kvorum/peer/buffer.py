@@ -1,7 +1,5 @@
 """A receive buffer for length-prefixed stream data."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from kvorum.errors import DecodeError

@@ -3,8 +3,6 @@
 Source: docs/facts/peer.md, "Peer checks".
 """
 
-from __future__ import annotations
-
 import string
 from typing import Final
 

@@ -5,8 +5,6 @@ h11 takes twice as long, and a stream under load has thousands of chunks a secon
 Source: RFC 9112, section 7.1. Extensions and trailers are ignored.
 """
 
-from __future__ import annotations
-
 import string
 from typing import Final
 

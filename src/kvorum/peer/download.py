@@ -4,8 +4,6 @@ A thread does the writes, so a slow disk does not block the event loop. At `UNWR
 buffered data the sender must wait.
 """
 
-from __future__ import annotations
-
 import contextlib
 import os
 import tempfile

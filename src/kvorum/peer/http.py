@@ -3,8 +3,6 @@
 It has no redirects, cookies or proxies: a member is only reached at its advertised URL.
 """
 
-from __future__ import annotations
-
 import asyncio
 import os
 import socket

@@ -9,8 +9,6 @@ A link heartbeat is a MsgHeartbeat with sender and target 0.
 Source: docs/facts/peer.md, "Message stream".
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 from kvorum.peer.buffer import PeerBuffer, block_of

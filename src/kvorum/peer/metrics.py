@@ -5,8 +5,6 @@ A peer's series end when it is removed, since they are stored with its transport
 Source: `/metrics` of stock 3.5.1 and 3.6.16 in clusters of three.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 
 from kvorum.cluster.ids import hex_id

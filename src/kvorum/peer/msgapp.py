@@ -10,8 +10,6 @@ what follows from them.
 Source: docs/facts/peer.md, "Msgapp stream".
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 from kvorum.errors import DecodeError

@@ -1,7 +1,5 @@
 """The options, identity and buffer limits of the peer protocol."""
 
-from __future__ import annotations
-
 import contextlib
 import ipaddress
 from collections.abc import Callable

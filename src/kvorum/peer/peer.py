@@ -7,8 +7,6 @@
 Source: docs/facts/peer.md, "Streams".
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from dataclasses import replace
 

@@ -3,8 +3,6 @@
 Source: docs/facts/peer.md, "Peer checks" and "Streams".
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 from typing import Final

@@ -3,8 +3,6 @@
 With mTLS, a handshake for each would take a third of an idle cluster's CPU time.
 """
 
-from __future__ import annotations
-
 import asyncio
 from typing import Final, NamedTuple
 

@@ -3,8 +3,6 @@
 Source: docs/facts/peer.md, "Endpoints" and "Streams".
 """
 
-from __future__ import annotations
-
 import asyncio
 import json
 from datetime import datetime

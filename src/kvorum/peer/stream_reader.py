@@ -5,8 +5,6 @@ It redials at stock's interval for as long as the peer is known.
 Source: docs/facts/peer.md, "Headers", "Peer checks" and "Streams".
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 from enum import StrEnum

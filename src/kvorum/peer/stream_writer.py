@@ -3,8 +3,6 @@
 The messages of one Ready go out in one write: a system call costs more than any of them.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 from typing import Final, Protocol

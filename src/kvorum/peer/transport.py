@@ -1,7 +1,5 @@
 """`PeerTransport`: the Raft transport to all peers."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Final
 

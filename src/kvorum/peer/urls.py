@@ -1,7 +1,5 @@
 """Picks one of a member's peer URLs."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 

@@ -1,7 +1,5 @@
 """Alarm types, the other errors in a Status, and the default quota that NOSPACE enforces."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from kvorum.errors import Code, DatabaseDamagedError, StatusError

@@ -7,8 +7,6 @@ What is not listed is known to 3.2.
 Source: the descriptors in the binaries of 3.2 to 3.6 (`tests/interop/test_capabilities.py`).
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping
 from typing import Any, Final, NamedTuple
 

@@ -6,8 +6,6 @@ the bytes, and a header with the request ID.
 Source: docs/facts/peer.md, "Raft requests"; docs/facts/disk.md, "Entry payloads".
 """
 
-from __future__ import annotations
-
 from contextlib import suppress
 from functools import lru_cache
 from typing import Any, Final

@@ -4,8 +4,6 @@ A message object costs 1 to 2 µs from parsing to deallocation, and a transactio
 These parsers take a third of that.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable, Mapping
 from typing import Any, Final

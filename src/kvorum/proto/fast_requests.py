@@ -4,8 +4,6 @@ Each reports its message's class as `__class__`, so that code that dispatches on
 (permissions, metrics, the learner check) cannot miss it.
 """
 
-from __future__ import annotations
-
 from typing import Any, ClassVar
 
 from kvorum.proto.rpc_pb2 import PutRequest, RangeRequest, TxnRequest

@@ -6,8 +6,6 @@ predict what the next version rejects.
 Source: tried with 3.2.21, 3.3.15, 3.4.23, 3.5.1, 3.6.16 and 3.7.5.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 
 from kvorum.proto.versions import Version

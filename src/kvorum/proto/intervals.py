@@ -6,8 +6,6 @@ Invariant: the starts ascend, and each interval is non-empty and ends before the
 The last one may be unbounded.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_left, bisect_right
 
 

@@ -4,8 +4,6 @@ The default pool allows one definition of each message name per process. A progr
 python-etcd3 or aetcd would otherwise define `etcdserverpb.PutRequest` twice, which is an error.
 """
 
-from __future__ import annotations
-
 from typing import Any
 
 from google.protobuf import descriptor_pool, message_factory

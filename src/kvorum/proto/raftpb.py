@@ -7,8 +7,6 @@ Source: etcd raft raftpb/raft.proto; which zero fields are written: docs/facts/d
 records", and docs/facts/peer.md, "Raft messages".
 """
 
-from __future__ import annotations
-
 import re
 from dataclasses import dataclass, field
 from enum import IntEnum

@@ -1,7 +1,5 @@
 """Key ranges: the `range_end` of a prefix, and of an open-ended range."""
 
-from __future__ import annotations
-
 EVERYTHING_AFTER = b"\x00"
 """As `range_end`, all keys from `key` on. As both `key` and `range_end`, all keys."""
 

@@ -7,8 +7,6 @@ times slower, so it only runs where the library fails or may differ.
 Source: gogo/protobuf's generated Unmarshal methods, by the responses of stock etcd 3.5.1.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator
 from functools import cache

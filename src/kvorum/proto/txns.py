@@ -1,7 +1,5 @@
 """Traversal of a transaction. Iterative: stock accepts deeper nesting than Python's stack."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import Any
 

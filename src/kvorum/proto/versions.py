@@ -6,8 +6,6 @@ replicated through Raft, is always X.Y.0, and never exceeds the members' lowest 
 Source: docs/facts/peer.md, "Cluster version"; docs/facts/client.md, "Plain HTTP".
 """
 
-from __future__ import annotations
-
 import re
 from typing import NamedTuple
 

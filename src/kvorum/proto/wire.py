@@ -6,8 +6,6 @@ stored KeyValue in a response). That needs only tags and varints.
 Source: the protobuf encoding specification (base-128 varints, length-delimited fields).
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 from kvorum.errors import DecodeError

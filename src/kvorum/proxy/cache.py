@@ -5,8 +5,6 @@ responses may predate it. Writes that bypass the proxy are not seen, so entries 
 `AGE_S_MAX`. Stock keeps them indefinitely.
 """
 
-from __future__ import annotations
-
 from collections import OrderedDict
 from typing import Final, NamedTuple
 

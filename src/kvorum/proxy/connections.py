@@ -3,8 +3,6 @@
 All callers share the same upstream connections.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping
 from functools import partial
 from typing import TYPE_CHECKING, Final

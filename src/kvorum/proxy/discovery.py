@@ -6,8 +6,6 @@ has a trusted TLS certificate for the domain.
 Source: etcd server/etcdmain (log lines).
 """
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, Final
 
 from kvorum.client.calls.srv import client_priorities

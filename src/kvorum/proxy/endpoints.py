@@ -9,8 +9,6 @@
 Source: observed on stock 3.5.1 and 3.6.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Collection
 from http.client import HTTPException

@@ -4,8 +4,6 @@ Messages are forwarded as bytes, unless a namespace must rewrite them. The clien
 forwarded too, so the member does the authorization.
 """
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable, Mapping
 from typing import Any, Final, NamedTuple
 

@@ -1,7 +1,5 @@
 """The proxy's KV service: caches ranges, and invalidates them on writes."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Any
 

@@ -4,8 +4,6 @@ Requests for the same lease share a renewal that is in flight or has just comple
 one upstream stream. One that fails there is retried separately, on any member.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections import OrderedDict
 from collections.abc import Awaitable

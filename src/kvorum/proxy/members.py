@@ -6,8 +6,6 @@ the others.
 Source: etcd client/v3/naming (the key's value); observed on stock 3.5.1 and 3.6.
 """
 
-from __future__ import annotations
-
 import asyncio
 import json
 import socket

@@ -6,8 +6,6 @@ permissions on the full keys.
 Source: etcd client/v3/namespace (which fields are keys).
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any, Final
 

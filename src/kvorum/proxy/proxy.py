@@ -1,7 +1,5 @@
 """The gRPC proxy: its listeners, services and upstream client."""
 
-from __future__ import annotations
-
 import socket
 from dataclasses import dataclass
 

@@ -1,7 +1,5 @@
 """The proxy's gRPC routing table: forwarded, cached and coalesced methods."""
 
-from __future__ import annotations
-
 from typing import Any
 from weakref import WeakSet
 

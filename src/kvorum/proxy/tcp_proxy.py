@@ -6,8 +6,6 @@ and retried after `--retry-delay`, or sooner if no active member accepts a conne
 Source: etcd server/proxy/tcpproxy (log lines); observed on 3.5.1.
 """
 
-from __future__ import annotations
-
 import asyncio
 import socket
 from collections.abc import Sequence

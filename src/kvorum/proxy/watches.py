@@ -1,7 +1,5 @@
 """The proxy's Watch service: one client stream, served from the coalesced feeds."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from kvorum.errors import TooManyRequestsError, WireError

@@ -1,7 +1,5 @@
 """The candidate and pre-candidate roles."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING
 
 from kvorum.proto.raftpb import Message, MessageType

@@ -6,8 +6,6 @@ else uses joint consensus: the changes enter the joint configuration, and an emp
 Source: Raft thesis 4.1 (one at a time), 4.3 (joint); etcd raft's ConfChangeV2 for the transitions.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 
 from kvorum.proto.raftpb import (

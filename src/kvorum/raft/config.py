@@ -1,7 +1,5 @@
 """The configuration of a Raft node."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from typing import Final, Protocol
 

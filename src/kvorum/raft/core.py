@@ -15,8 +15,6 @@ Pure: no clock, I/O, logging or globals. The same seed and calls give the same r
 Source: Raft paper, figure 2; Raft thesis 9.6 (pre-vote), 6.2 (check-quorum), 3.10 (transfer).
 """
 
-from __future__ import annotations
-
 from typing import Any, Final
 
 from kvorum.proto.raftpb import (

@@ -3,8 +3,6 @@
 All are `KvorumError`s. A broken invariant is an `AssertionError`, which is fatal and never caught.
 """
 
-from __future__ import annotations
-
 from enum import StrEnum
 
 from kvorum.errors import KvorumError

@@ -3,8 +3,6 @@
 Source: Raft paper 5.3, figure 2 (AppendEntries), figure 13 (InstallSnapshot).
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Final
 

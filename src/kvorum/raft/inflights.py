@@ -6,8 +6,6 @@ Invariants
     I3  nothing is added to a full window
 """
 
-from __future__ import annotations
-
 from collections import deque
 
 

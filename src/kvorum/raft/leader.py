@@ -4,8 +4,6 @@ Source: Raft paper 5.3, 5.4.2; Raft thesis 3.10 (transfer), 4 (membership), 6.2 
 6.4 (reads).
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Final
 

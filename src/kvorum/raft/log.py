@@ -11,8 +11,6 @@ in bytes, so a slow state machine does not make the member copy its whole backlo
 Source: Raft paper 5.3, 5.4.1 (the up-to-date rule); etcd-io/raft's rejection hints.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 from kvorum.proto.raftpb import Entry, Snapshot

@@ -8,8 +8,6 @@ Invariants, checked on construction
 Source: Raft thesis 4 (membership), 4.2.1 (learners as non-voting members), 4.3 (joint consensus).
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass
 

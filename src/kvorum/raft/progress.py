@@ -14,8 +14,6 @@ Invariants
 Source: Raft paper 5.3 (nextIndex, matchIndex); Raft thesis 10.2.1 (pipelining).
 """
 
-from __future__ import annotations
-
 from enum import IntEnum
 
 from kvorum.raft.inflights import Inflights

@@ -6,8 +6,6 @@ simple configuration is a joint one with an empty second half.
 Source: Raft paper 5.3, 5.4 (majorities), 6 (joint consensus).
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Mapping
 from enum import IntEnum
 from typing import Final

@@ -3,8 +3,6 @@
 Not thread-safe. See `ready` for the driver's duties.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 from kvorum.proto.raftpb import (

@@ -15,8 +15,6 @@ no other read, since that may have begun later.
 Source: Raft thesis 6.4; etcd issue 20418.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from typing import Final
 

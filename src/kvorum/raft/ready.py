@@ -43,8 +43,6 @@ Source: etcd raft's Ready has the same order of duties; Raft thesis 10.2.1 expla
 send before it has stored.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from enum import IntEnum
 

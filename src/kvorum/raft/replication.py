@@ -3,8 +3,6 @@
 Source: Raft paper 5.3, 7; Raft thesis 10.2.1 (pipelining).
 """
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING
 
 from kvorum.proto.raftpb import Entry, Message, MessageType

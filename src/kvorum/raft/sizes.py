@@ -7,8 +7,6 @@ There are two measures, each about 50 ns per entry:
   Ready. Measuring the varints exactly would cost four times as much.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 from kvorum.proto.raftpb import Entry

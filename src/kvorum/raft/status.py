@@ -1,7 +1,5 @@
 """Immutable snapshots of a member's Raft state, for monitoring."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from typing import TYPE_CHECKING
 

@@ -4,8 +4,6 @@ The core never writes: the driver stores what a Ready holds (see `ready`). A mem
 `MemoryStorage` next to its WAL, so that reads never block.
 """
 
-from __future__ import annotations
-
 from typing import Protocol
 
 from kvorum.proto.raftpb import ConfState, Entry, HardState, Snapshot, SnapshotMetadata

@@ -3,8 +3,6 @@
 Source: Raft paper, figure 2 (rules for all servers); Raft thesis 4.2.3 and 9.6.
 """
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, Final
 
 from kvorum.proto.raftpb import Message, MessageType

@@ -4,8 +4,6 @@ The core does not log. `Config.trace` is called in the middle of a step, and mus
 the core nor raise. Proposals emit no events.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from dataclasses import dataclass
 from enum import StrEnum

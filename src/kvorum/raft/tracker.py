@@ -5,8 +5,6 @@ Invariants
     T2  `peers` are the progresses of the others, by ascending ID
 """
 
-from __future__ import annotations
-
 from kvorum.raft.inflights import Inflights
 from kvorum.raft.membership import Configuration
 from kvorum.raft.progress import Progress

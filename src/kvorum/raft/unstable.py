@@ -9,8 +9,6 @@ Invariants
     U3  a snapshot, if there is one, ends at offset - 1
 """
 
-from __future__ import annotations
-
 from kvorum.proto.raftpb import Entry, Snapshot
 
 

@@ -1,7 +1,5 @@
 """Assembly of the client port's gRPC services."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from functools import partial
 from typing import Final, Protocol

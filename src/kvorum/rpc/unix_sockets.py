@@ -3,8 +3,6 @@
 Source: etcd client/pkg/transport; error texts and file handling checked against 3.5.1 and 3.6.
 """
 
-from __future__ import annotations
-
 import contextlib
 import errno
 import os

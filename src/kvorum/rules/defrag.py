@@ -13,8 +13,6 @@ time, before any member is queried; only a division by zero is raised later.
 Source: the README of ahrtr/etcd-defrag, "Defragmentation Rule".
 """
 
-from __future__ import annotations
-
 import math
 import operator
 import re

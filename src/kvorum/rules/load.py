@@ -1,7 +1,5 @@
 """One measure for many small requests and for a few large ones."""
 
-from __future__ import annotations
-
 from typing import Final
 
 BYTES_PER_REQUEST: Final = 10_000

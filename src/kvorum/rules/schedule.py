@@ -5,8 +5,6 @@
 UTC has no daylight saving time, so no hour is skipped or repeated.
 """
 
-from __future__ import annotations
-
 import re
 from datetime import UTC, datetime
 from typing import Final

@@ -1,7 +1,5 @@
 """A batch of uncommitted changes, with one dict per bucket."""
 
-from __future__ import annotations
-
 from bisect import bisect_left
 from collections.abc import Callable
 from itertools import islice

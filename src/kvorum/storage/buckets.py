@@ -6,8 +6,6 @@ a stock member's.
 Source: etcd server/storage/schema; docs/facts/disk.md, "Buckets".
 """
 
-from __future__ import annotations
-
 import struct
 from typing import Final, final
 

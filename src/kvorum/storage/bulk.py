@@ -1,7 +1,5 @@
 """Copies any database into a new bbolt file without free pages."""
 
-from __future__ import annotations
-
 import os
 import shutil
 from collections.abc import Callable, Iterator

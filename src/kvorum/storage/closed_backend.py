@@ -3,8 +3,6 @@
 `put` runs for every change and checks no flag (0.11 µs), so such a backend gets rows that raise.
 """
 
-from __future__ import annotations
-
 import shutil
 from pathlib import Path
 

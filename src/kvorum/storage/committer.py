@@ -1,7 +1,5 @@
 """The thread that commits sealed batches, one at a time."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from queue import SimpleQueue
 from threading import Event, Thread

@@ -1,7 +1,5 @@
 """What counts as a damaged row, beyond a wrong checksum, and the error that has the row."""
 
-from __future__ import annotations
-
 # A worker starts faster without protobuf, which only rows without a checksum need.
 lazy from google.protobuf.message import DecodeError
 

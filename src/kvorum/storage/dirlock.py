@@ -1,7 +1,5 @@
 """The lock that keeps a second process out of a database."""
 
-from __future__ import annotations
-
 import fcntl
 import os
 import time

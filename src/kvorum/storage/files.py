@@ -4,8 +4,6 @@ Files from users, such as backups or copied data directories, are opened with `o
 detects the format and validates everything that it reads.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Generator, Iterator
 from pathlib import Path
 from types import TracebackType

@@ -4,8 +4,6 @@ It is a JSON object with the oldest valid token revision of each user. A key is 
 user's name in hex, or empty for everyone. Revisions only grow, so any two records can be merged.
 """
 
-from __future__ import annotations
-
 import json
 import os
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """Creates an empty database file."""
 
-from __future__ import annotations
-
 import os
 from contextlib import suppress
 from pathlib import Path

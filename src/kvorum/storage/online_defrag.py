@@ -14,8 +14,6 @@ The copy is then renamed over the file (`install`), and the backend switches to 
 Everything else runs on the backend's owner thread.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from pathlib import Path
 from threading import Lock

@@ -6,8 +6,6 @@ Only the plan and one chunk of rows are in memory.
 Source: docs/facts/disk.md, "bbolt files" and "Backup files".
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from functools import partial
 from hashlib import sha256

@@ -1,7 +1,5 @@
 """`EtcdCluster`: members in child processes, on free ports and without fsync."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import secrets

@@ -3,8 +3,6 @@
 A relay looks up which process has dialed it in /proc, so it need not understand the traffic.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Sequence
 from contextlib import closing, suppress

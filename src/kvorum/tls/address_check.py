@@ -3,8 +3,6 @@
 Source: etcd client/pkg/transport (isHostInDNS).
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Sequence
 from functools import partial

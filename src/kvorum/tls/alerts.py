@@ -7,8 +7,6 @@ is built here. It replaces OpenSSL's pending output and is the connection's last
 Source: RFC 8446, sections 5.2, 6 and 7.1; the texts are those of Go crypto/tls.
 """
 
-from __future__ import annotations
-
 from enum import IntEnum
 from typing import Final
 

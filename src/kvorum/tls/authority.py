@@ -1,7 +1,5 @@
 """A file-based certificate authority that issues, renews and revokes certificates."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping, Sequence
 from contextlib import suppress
 from datetime import UTC, datetime, timedelta

@@ -1,7 +1,5 @@
 """A TLS client on a blocking socket."""
 
-from __future__ import annotations
-
 import io
 import socket
 from contextlib import suppress

@@ -3,8 +3,6 @@
 Source: Go encoding/pem, crypto/tls (X509KeyPair), crypto/x509 (root_unix.go).
 """
 
-from __future__ import annotations
-
 import base64
 import binascii
 import os

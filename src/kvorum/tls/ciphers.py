@@ -3,8 +3,6 @@
 Source: Go crypto/tls, by etcd client/pkg/tlsutil.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 DEFAULT_CIPHERS: Final = "ECDHE+AESGCM:ECDHE+CHACHA20"

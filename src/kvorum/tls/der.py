@@ -9,8 +9,6 @@ A short run of etcdctl loads this module to read its key, so slow imports wait f
 Source: RFC 5280, section 4.1; Go crypto/x509.
 """
 
-from __future__ import annotations
-
 from collections import namedtuple
 from functools import lru_cache
 

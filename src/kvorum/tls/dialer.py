@@ -1,7 +1,5 @@
 """The client side of a TLS handshake, on the event loop."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable
 from typing import TYPE_CHECKING, Any, cast

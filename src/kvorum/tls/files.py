@@ -1,7 +1,5 @@
 """Validates and loads certificate, key and CRL files. Errors name the file."""
 
-from __future__ import annotations
-
 from datetime import UTC, datetime
 from pathlib import Path
 from typing import NamedTuple

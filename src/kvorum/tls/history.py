@@ -1,7 +1,5 @@
 """A copy of each certificate that a CA has issued, so that it can revoke the overwritten ones."""
 
-from __future__ import annotations
-
 import re
 from pathlib import Path
 from typing import Final, NamedTuple

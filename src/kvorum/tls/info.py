@@ -1,7 +1,5 @@
 """`TlsInfo`: the TLS settings for clients or for peers, like etcd's `transport.TLSInfo`."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 
 

@@ -1,7 +1,5 @@
 """Signs certificates, CA certificates and CRLs."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from datetime import UTC, datetime, timedelta
 

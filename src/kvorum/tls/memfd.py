@@ -1,7 +1,5 @@
 """Files in memory, for secrets and other data that must not outlive the process. Linux only."""
 
-from __future__ import annotations
-
 import errno
 import os
 from functools import cache

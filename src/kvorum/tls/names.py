@@ -3,8 +3,6 @@
 Source: Go crypto/x509 (VerifyHostname), etcd client/pkg/transport; checked against 3.5.1 and 3.6.
 """
 
-from __future__ import annotations
-
 import re
 from typing import TYPE_CHECKING, Final, NamedTuple
 

@@ -1,7 +1,5 @@
 """Reads and writes certificate, key and CRL files. Errors never include file contents."""
 
-from __future__ import annotations
-
 from collections import deque
 from contextlib import suppress
 from datetime import datetime

@@ -1,7 +1,5 @@
 """Hot reloading of values that are built from TLS files."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import Callable, Iterable
 from threading import Lock

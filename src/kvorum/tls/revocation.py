@@ -8,8 +8,6 @@ Only a valid CRL closes anything. An expiry or a removed CA does not: clients th
 their files live on such connections, and could not open another.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Iterable, Mapping
 from contextlib import suppress

@@ -11,8 +11,6 @@ The key files record the progress, so an interrupted step can be repeated and no
     ca.key, ca-old.key      `renew` is complete
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from datetime import timedelta
 from pathlib import Path

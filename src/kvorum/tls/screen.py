@@ -8,8 +8,6 @@ on the chain that OpenSSL has read.
 Source: RFC 8446, sections 4.4.2 and 5; RFC 5246, section 7.4.2; Go crypto/tls.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator, Sequence
 from typing import Final
 

@@ -5,8 +5,6 @@ They provide encryption but no authentication.
 Source: etcd client/pkg/transport (SelfCert); file names checked against 3.5.1.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from datetime import UTC, datetime, timedelta
 from pathlib import Path

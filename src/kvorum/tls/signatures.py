@@ -3,8 +3,6 @@
 Source: Go crypto/x509, crypto/tls, crypto/rsa.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Final
 

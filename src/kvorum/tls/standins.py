@@ -10,8 +10,6 @@ subjects) is omitted.
 Source: Go crypto/x509 (verify.go, constraints.go).
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 from datetime import UTC, datetime
 from typing import Final

@@ -7,8 +7,6 @@ decoded. OpenSSL validates each path (`standins`).
 Source: Go crypto/x509 (verify.go); compared with etcd 3.6 in tests/interop/test_tls_verdicts.py.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from datetime import UTC, datetime

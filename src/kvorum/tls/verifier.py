@@ -1,7 +1,5 @@
 """Verifies remote certificate chains, and caches the results while they are valid."""
 
-from __future__ import annotations
-
 from collections.abc import Container, Sequence
 from datetime import UTC, datetime
 from hashlib import sha256

@@ -7,8 +7,6 @@ It only accepts valid entry and state records, and ends a run before a snapshot 
 handles everything else record by record, and reports errors.
 """
 
-from __future__ import annotations
-
 from array import array
 from dataclasses import dataclass
 from functools import lru_cache

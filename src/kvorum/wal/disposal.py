@@ -4,8 +4,6 @@ On a file system mounted with `discard`, freeing 64 MB at once delays a concurre
 So the name goes at once, and a short-lived thread frees the blocks in steps.
 """
 
-from __future__ import annotations
-
 import fcntl
 import os
 import signal

@@ -1,7 +1,5 @@
 """Preallocates the next WAL segment in the background, so that a cut does not block."""
 
-from __future__ import annotations
-
 import os
 from itertools import count
 from pathlib import Path

@@ -3,8 +3,6 @@
 Source: docs/facts/disk.md, "WAL replay".
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass, field

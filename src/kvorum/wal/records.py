@@ -11,8 +11,6 @@ dropped or repeated records are detected. A segment starts with a CRC record tha
 Source: etcd server/storage/wal, walpb/record.proto; docs/facts/disk.md, "WAL records".
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable
 from dataclasses import dataclass
 from struct import Struct

@@ -3,8 +3,6 @@
 Source: docs/facts/disk.md, "Data directory" and "WAL segments".
 """
 
-from __future__ import annotations
-
 import errno
 import fcntl
 import os

@@ -7,8 +7,6 @@ be used.
 Source: etcd server/etcdserver/api/snap; docs/facts/disk.md, "Raft snapshots".
 """
 
-from __future__ import annotations
-
 import logging
 import os
 import re

@@ -19,8 +19,6 @@ corrupt length field, as torn. T2 and T3 reject those.
 Source: docs/facts/disk.md, "Torn writes".
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator
 from mmap import mmap

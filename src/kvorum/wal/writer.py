@@ -9,8 +9,6 @@ pages), so nothing is retried. Every later call raises, and a restart reads what
 Source: etcd server/storage/wal/wal.go; docs/facts/disk.md, "WAL segments".
 """
 
-from __future__ import annotations
-
 import logging
 import os
 import shutil

@@ -1,7 +1,5 @@
 """The pairs of kinds. The steps are spread over several files, so that they run in parallel."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

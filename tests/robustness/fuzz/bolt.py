@@ -1,7 +1,5 @@
 """The reader of bbolt files under test."""
 
-from __future__ import annotations
-
 import struct
 from pathlib import Path
 from random import Random

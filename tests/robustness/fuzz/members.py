@@ -7,8 +7,6 @@ Whoever leads a member may give it a log that ends it (docs/internals/threat-mod
 one takes its place. A bug is: it ends for another reason, does not answer, or grows.
 """
 
-from __future__ import annotations
-
 import atexit
 import http.client
 import json

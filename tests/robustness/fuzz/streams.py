@@ -1,7 +1,5 @@
 """The readers of the streams between members under test, and of a snapshot's beginning."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from random import Random
 

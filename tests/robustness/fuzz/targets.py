@@ -1,7 +1,5 @@
 """The readers under test, by name."""
 
-from __future__ import annotations
-
 from tests.robustness.fuzz.bolt import BoltTarget
 from tests.robustness.fuzz.members import MemberTarget
 from tests.robustness.fuzz.snap import SnapTarget

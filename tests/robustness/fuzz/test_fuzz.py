@@ -3,8 +3,6 @@
 Some thousand inputs by default; `KVORUM_FUZZ_INPUTS=1000000` for so many for each reader.
 """
 
-from __future__ import annotations
-
 import os
 import sys
 import time

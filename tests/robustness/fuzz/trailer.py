@@ -3,8 +3,6 @@
 It stands behind the database, and only the file's length tells that it is there.
 """
 
-from __future__ import annotations
-
 from hashlib import sha256
 from pathlib import Path
 from random import Random

@@ -4,8 +4,6 @@ An input is a whole directory in one: for each segment its sequence, first index
 its bytes.
 """
 
-from __future__ import annotations
-
 import struct
 from dataclasses import dataclass
 from pathlib import Path

@@ -3,8 +3,6 @@
 That is: its main thread, which has the event loop; other threads go on. HOLD_S says for how long.
 """
 
-from __future__ import annotations
-
 import os
 import signal
 import time

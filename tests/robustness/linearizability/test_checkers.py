@@ -1,7 +1,5 @@
 """The checkers find what they should, and agree with each other."""
 
-from __future__ import annotations
-
 from math import inf
 from random import Random
 

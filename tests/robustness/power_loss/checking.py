@@ -1,7 +1,5 @@
 """Has a member start on many images of a disk, each of another moment."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from concurrent.futures import ProcessPoolExecutor
 from multiprocessing import get_context

@@ -1,7 +1,5 @@
 """What a disk may hold of one file: every version that its sectors had since they were flushed."""
 
-from __future__ import annotations
-
 from bisect import bisect_right
 from dataclasses import dataclass, field
 from random import Random

@@ -9,8 +9,6 @@ folders that a start may find if the power fails there:
   first few are: file systems keep a journal of them.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from dataclasses import dataclass
 from pathlib import Path

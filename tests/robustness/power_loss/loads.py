@@ -1,7 +1,5 @@
 """Clients that write to a member on a watched disk, and note what they are promised, and when."""
 
-from __future__ import annotations
-
 import threading
 from dataclasses import dataclass, field
 

@@ -1,7 +1,5 @@
 """Reads the record that `disk.c` makes of what happened to the files of a disk."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from dataclasses import dataclass
 from pathlib import Path

@@ -4,8 +4,6 @@ It saves the index of its keys every 40 revisions. So a test of some seconds has
 at which a log goes on in another file, and at which another index begins to count.
 """
 
-from __future__ import annotations
-
 from functools import partial
 from types import SimpleNamespace
 

@@ -3,8 +3,6 @@
 This runs in a process of its own: a start that crashes is to fail a test and not to end it.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from dataclasses import dataclass

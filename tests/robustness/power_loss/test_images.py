@@ -1,7 +1,5 @@
 """What a disk may hold after a power cut, shown on small programs that write to a watched disk."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from random import Random
 from shutil import rmtree

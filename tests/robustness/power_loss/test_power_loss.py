@@ -4,8 +4,6 @@ Members write to a watched disk. Its record says what the disk may have held at 
 member starts on many such images: 10 of each load, and 250 in `make soak`.
 """
 
-from __future__ import annotations
-
 import contextlib
 import sys
 from collections.abc import Iterator

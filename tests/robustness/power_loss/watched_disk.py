@@ -18,8 +18,6 @@ Faults, by name:
 The library (`disk.c`) is preloaded by the dynamic linker, so the programs are as they always are.
 """
 
-from __future__ import annotations
-
 import shutil
 import subprocess
 from dataclasses import dataclass

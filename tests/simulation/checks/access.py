@@ -3,8 +3,6 @@
 A member decides by the entries that it has applied, so `verdicts` takes one state of the model.
 """
 
-from __future__ import annotations
-
 import json
 from base64 import urlsafe_b64decode
 from collections import Counter

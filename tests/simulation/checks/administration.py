@@ -4,8 +4,6 @@ A seed's administrator makes few changes. So users would seldom share a role whe
 have enough permissions to rebalance their `PermissionTree`.
 """
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Iterator
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Asks a member's state machine, between two of its steps, what clients would seldom ask it."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING
 
 from kvorum.server.apply.state import State

@@ -1,7 +1,5 @@
 """`snapshot save`: a client that may be slow reads a member's database, and checks it."""
 
-from __future__ import annotations
-
 from hashlib import sha256
 from typing import TYPE_CHECKING, Any
 

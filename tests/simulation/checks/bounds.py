@@ -1,7 +1,5 @@
 """Checks that nothing grows or waits without limit: logs, files and queues."""
 
-from __future__ import annotations
-
 import contextlib
 from collections.abc import Iterator
 from math import inf

@@ -3,8 +3,6 @@
 A stale cache harms a client only in a rare later request. It can be seen as soon as it is stale.
 """
 
-from __future__ import annotations
-
 from random import Random
 from typing import TYPE_CHECKING
 

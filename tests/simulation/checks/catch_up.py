@@ -4,8 +4,6 @@ A seed's watchers catch up a few times, under one set of limits. So a response, 
 would seldom end within a revision, or next to a stalled stream.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from random import Random
 

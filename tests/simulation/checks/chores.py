@@ -1,7 +1,5 @@
 """Checks, in a cluster at rest, that the leader's periodic work has its effect."""
 
-from __future__ import annotations
-
 import asyncio
 from typing import Any
 

@@ -4,8 +4,6 @@ A missing check shows only in a request that needs just the permission that its 
 seldom draw one, so these are made from the bounds of the permissions.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from itertools import product
 from typing import Any

@@ -1,7 +1,5 @@
 """Reads everything in a member's state machine, for a comparison with the model."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from random import Random
 from typing import Any

@@ -4,8 +4,6 @@ A crash exposes a missing fsync only within a few milliseconds, and only with fu
 each change of the disk is judged at once, by the worst that a power loss could leave of it.
 """
 
-from __future__ import annotations
-
 import re
 from collections import Counter
 from collections.abc import Callable

@@ -3,8 +3,6 @@
 Source: docs/facts/disk.md, "WAL records" and "WAL replay".
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import NamedTuple
 

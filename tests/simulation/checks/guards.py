@@ -1,7 +1,5 @@
 """Checks two refusals of the listeners: of another cluster's peers, and of a large response."""
 
-from __future__ import annotations
-
 import contextlib
 from dataclasses import replace
 from typing import TYPE_CHECKING, Any

@@ -1,7 +1,5 @@
 """The KV hash of the model. Members that agree on a hash may all be wrong."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING
 
 import google_crc32c

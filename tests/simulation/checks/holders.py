@@ -1,7 +1,5 @@
 """Checks the library's sessions, locks and elections: what a program believes must be true."""
 
-from __future__ import annotations
-
 import asyncio
 from dataclasses import dataclass
 from typing import TYPE_CHECKING

@@ -3,8 +3,6 @@
 A real save is over before many keys have changed, and only a restart soon after it reads the file.
 """
 
-from __future__ import annotations
-
 from io import BytesIO
 
 from kvorum.mvcc import saved_index

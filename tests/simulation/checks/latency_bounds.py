@@ -4,8 +4,6 @@ Each bound counts the messages and fsyncs on the operation's path, at their long
 the load: a wait for a quiet moment, for a timer or for a member outside of the quorum exceeds it.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection
 
 from kvorum.server.apply.compaction_pace import STEP_ROWS_MIN

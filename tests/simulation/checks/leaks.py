@@ -3,8 +3,6 @@
 The garbage collector is off, so only an explicit release counts.
 """
 
-from __future__ import annotations
-
 from tests.simulation.cluster import RECOVERY_S, Simulation
 from tests.simulation.world.machine import Machine
 

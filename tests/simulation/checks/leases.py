@@ -5,8 +5,6 @@ leader's own deadlines are compared with the promises too: a wrong one does harm
 follows.
 """
 
-from __future__ import annotations
-
 from collections.abc import Awaitable
 from dataclasses import dataclass
 from functools import partial

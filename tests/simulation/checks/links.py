@@ -1,7 +1,5 @@
 """Checks what the transport owes to Raft: it sends or reports each message, and links recover."""
 
-from __future__ import annotations
-
 from collections import Counter
 from math import inf
 from typing import TYPE_CHECKING, Any, NamedTuple

@@ -5,8 +5,6 @@ message, but delivers none twice and none that was not sent. After that check, t
 messages act: a message of a stream is dropped, delayed alone, or duplicated.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections import defaultdict, deque
 from typing import TYPE_CHECKING, Any, NamedTuple

@@ -3,8 +3,6 @@
 A grant is checked against the keys, which gives both mutual exclusion and the order of waiters.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import TYPE_CHECKING, Any
 

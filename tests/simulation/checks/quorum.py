@@ -1,7 +1,5 @@
 """Checks that a leader has heard from a quorum before it relies on being the leader."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING
 
 if TYPE_CHECKING:

@@ -6,8 +6,6 @@ so its last index and term name all of it. `raft_observer` checks that this stay
 Source: Raft paper, figure 3; Raft thesis 6.4 (reads).
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Collection, Iterable
 from dataclasses import dataclass, replace
 from typing import NamedTuple, NoReturn

@@ -3,8 +3,6 @@
 It judges by the responses that the leader was given, never by the leader's own `Progress`.
 """
 
-from __future__ import annotations
-
 from collections import defaultdict
 from dataclasses import dataclass, field
 

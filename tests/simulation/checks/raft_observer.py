@@ -5,8 +5,6 @@ of what the core was told, and compares the core's reaction with the rules of Ra
 does is checked in `raft_leadership`, and what spans members in `raft_checks`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from math import inf
 from typing import Any, NamedTuple

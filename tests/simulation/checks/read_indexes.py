@@ -3,8 +3,6 @@
 The index of an earlier request is stale only if a write has also committed in between.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import NamedTuple
 

@@ -1,7 +1,5 @@
 """Checks that a member whose disk has stopped claims neither health nor a part in the quorum."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Any
 

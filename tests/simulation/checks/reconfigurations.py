@@ -4,8 +4,6 @@ An operator's real changes are too rare to meet each state of the peers. So a co
 `Reconfiguration` gets the requests, and stops short of the proposal.
 """
 
-from __future__ import annotations
-
 from collections.abc import Coroutine
 from contextlib import closing
 from copy import copy

@@ -4,8 +4,6 @@ A real restart sees a wrong file only if it comes before the next write has repa
 be taken at any step, and does not disturb the run.
 """
 
-from __future__ import annotations
-
 import shutil
 import traceback
 from collections.abc import Callable

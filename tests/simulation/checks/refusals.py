@@ -1,7 +1,5 @@
 """Explains each error: the model gives it in some state during the call, or a fault causes it."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import TYPE_CHECKING
 

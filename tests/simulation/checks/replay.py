@@ -5,8 +5,6 @@ half way through the history, stalled, or waiting for a future revision. Here ea
 The hub reads the member's real rows, but sees only those up to the replay's revision.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from random import Random
 

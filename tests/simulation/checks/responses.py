@@ -1,7 +1,5 @@
 """Checks each response and each error against the oracle's history."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Any
 

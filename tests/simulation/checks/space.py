@@ -1,7 +1,5 @@
 """Checks how members manage space: the NOSPACE alarm, recovery from it, and defragmentation."""
 
-from __future__ import annotations
-
 import asyncio
 from typing import TYPE_CHECKING, Any
 

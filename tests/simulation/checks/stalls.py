@@ -1,7 +1,5 @@
 """Checks the heartbeat thread: it bridges a stall of the event loop, but hides no dead member."""
 
-from __future__ import annotations
-
 import asyncio
 from typing import TYPE_CHECKING
 

@@ -4,8 +4,6 @@ A seed's contenders seldom wait on a member whose watch is compacted, which make
 its keys again.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 from random import Random

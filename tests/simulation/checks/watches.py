@@ -1,7 +1,5 @@
 """Checks the responses of one watch stream: each watch gets its events once, and in order."""
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Sequence
 from typing import TYPE_CHECKING

@@ -4,8 +4,6 @@ Each is a process on a host of its own, which faults pause or cut off. They chec
 promises, against the model's history. Nothing else touches their keys or leases.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import logging

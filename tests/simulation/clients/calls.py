@@ -1,7 +1,5 @@
 """gRPC calls without retries, on Kvorum's own HTTP/2 client."""
 
-from __future__ import annotations
-
 import contextlib
 from collections.abc import Iterator
 from functools import cache

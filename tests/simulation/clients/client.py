@@ -1,7 +1,5 @@
 """A client that calls one member over the simulated network, and checks the answers."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 from dataclasses import dataclass

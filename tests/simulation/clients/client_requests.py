@@ -1,7 +1,5 @@
 """The requests of applications: keys and leases."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from kvorum.proto import rpc_pb2 as rpc

@@ -1,7 +1,5 @@
 """Clients of the Lock and Election services. `queues` checks what they get."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 from contextlib import closing, suppress

@@ -3,8 +3,6 @@
 Equal reads share one execution, but each caller is checked when that begins.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Container, Iterator
 from contextlib import contextmanager, suppress

@@ -1,7 +1,5 @@
 """An operator who downgrades a cluster by one minor version, may cancel, and upgrades it again."""
 
-from __future__ import annotations
-
 import asyncio
 
 from kvorum.proto import rpc_pb2 as rpc

@@ -3,8 +3,6 @@
 A field's value comes from the method with its name, or else from its type.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from dataclasses import dataclass, field
 from random import Random

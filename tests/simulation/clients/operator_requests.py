@@ -1,7 +1,5 @@
 """The requests of operators: maintenance, members, users and roles."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from kvorum.proto import raft_auth_pb2 as auth

@@ -3,8 +3,6 @@
 Such a member has to catch up before it denies what was granted, or serves what was revoked.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import TYPE_CHECKING
 

@@ -1,7 +1,5 @@
 """A client that watches a range, and resumes on another member. `watches` checks what it gets."""
 
-from __future__ import annotations
-
 import asyncio
 from contextlib import closing, suppress
 from typing import TYPE_CHECKING

@@ -1,7 +1,5 @@
 """Random clients. Each seed switches some kinds of request off, and weights the rest."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Coroutine
 from random import Random

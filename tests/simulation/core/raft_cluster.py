@@ -4,8 +4,6 @@ Time, network, disks and crashes are decided by one random generator, so that a 
 exactly. Members may differ in their options, as they do during an upgrade.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from random import Random
 

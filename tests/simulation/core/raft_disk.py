@@ -6,8 +6,6 @@ was synced. A member that starts again reads that through the log's own reader, 
 `server.bootstrap`.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass, replace
 from pathlib import Path
 from random import Random

@@ -1,7 +1,5 @@
 """A member for the simulation: the core, a disk that loses what was not synced, a state machine."""
 
-from __future__ import annotations
-
 from random import Random
 
 from kvorum.proto.raftpb import (

@@ -1,7 +1,5 @@
 """One random run of the Raft core alone. It has what no server uses, such as joint consensus."""
 
-from __future__ import annotations
-
 from collections.abc import Collection
 from contextlib import suppress
 from dataclasses import replace

@@ -3,8 +3,6 @@
 `responses` and `refusals` look for a state during the call in which that is the member's answer.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator
 from typing import TYPE_CHECKING, Any

@@ -1,7 +1,5 @@
 """The model of etcd's users, roles and permissions."""
 
-from __future__ import annotations
-
 from base64 import b64decode
 from collections.abc import Callable, Iterable
 from dataclasses import dataclass, field, replace

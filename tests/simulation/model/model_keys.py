@@ -1,7 +1,5 @@
 """The model of etcd's key-value requests, on plain dictionaries."""
 
-from __future__ import annotations
-
 import operator
 from collections.abc import Collection, Iterator, Sequence
 from typing import Any

@@ -3,8 +3,6 @@
 That order is the linearization. Every member's state and every response is checked against it.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_left
 from collections import defaultdict
 from collections.abc import Callable

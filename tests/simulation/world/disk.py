@@ -4,8 +4,6 @@ A power loss keeps, of each file, any of the sectors written since its fsync. Of
 keeps the changes since its fsync up to some point, whatever happens to other directories.
 """
 
-from __future__ import annotations
-
 import errno
 import os
 import shutil

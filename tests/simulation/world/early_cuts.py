@@ -1,7 +1,5 @@
 """Ends WAL segments at the records that are too rare to fill one by chance: snapshots and votes."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 from typing import Any

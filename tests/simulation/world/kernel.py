@@ -4,8 +4,6 @@ A thread is a greenlet, and runs until it parks. Meanwhile its steps (`meter`) a
 its process. No thread of that process runs again before they are paid for, as under the GIL.
 """
 
-from __future__ import annotations
-
 import itertools
 from collections import Counter, deque
 from collections.abc import Callable, Iterator

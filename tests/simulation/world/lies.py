@@ -4,8 +4,6 @@ Only damage that the formats can reveal is drawn. What they cannot is left out b
 `draw`, and listed in docs/durability.md.
 """
 
-from __future__ import annotations
-
 import re
 from itertools import pairwise
 from random import Random

@@ -1,7 +1,5 @@
 """An asyncio event loop on a simulated thread."""
 
-from __future__ import annotations
-
 import asyncio
 import itertools
 from collections import deque

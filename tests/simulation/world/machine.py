@@ -3,8 +3,6 @@
 The member is a real `embed.Member`, without TLS.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import traceback

@@ -6,8 +6,6 @@ places, and its functions get the new code for the length of a simulation. Work 
 such as a sort or a copy, is not counted.
 """
 
-from __future__ import annotations
-
 import ast
 import builtins
 import gc

@@ -1,7 +1,5 @@
 """The links between hosts: how long a packet takes, and which get lost. `tcp` runs on them."""
 
-from __future__ import annotations
-
 import itertools
 from collections.abc import Callable, Collection
 from dataclasses import dataclass

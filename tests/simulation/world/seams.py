@@ -4,8 +4,6 @@ A module reaches the outside only through its global names, such as `os`, `threa
 `monotonic_s`. Those are its seams, and they cost production nothing.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import importlib

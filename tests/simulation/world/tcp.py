@@ -5,8 +5,6 @@ A lost segment holds up all later ones until it is retransmitted. Acknowledgment
 only a sender that has filled the window waits for a segment that opens it again.
 """
 
-from __future__ import annotations
-
 import asyncio
 import errno
 import os

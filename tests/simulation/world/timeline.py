@@ -1,7 +1,5 @@
 """Formats what happened in a run. Nothing is formatted unless it is read."""
 
-from __future__ import annotations
-
 import hashlib
 import re
 from collections import Counter

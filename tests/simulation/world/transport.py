@@ -1,7 +1,5 @@
 """asyncio's transport, on a simulated socket."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Iterable
 from contextvars import copy_context

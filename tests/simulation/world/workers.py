@@ -1,7 +1,5 @@
 """Worker processes: their real `main` runs on a simulated thread."""
 
-from __future__ import annotations
-
 import asyncio
 import importlib
 import io

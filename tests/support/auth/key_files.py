@@ -1,7 +1,5 @@
 """JWT key files in the forms that tools and people leave them in."""
 
-from __future__ import annotations
-
 from datetime import UTC, datetime
 from functools import cache
 from pathlib import Path

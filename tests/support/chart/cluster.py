@@ -1,7 +1,5 @@
 """Kubernetes in a network namespace: all of it real, CoreDNS included, except for the kubelets."""
 
-from __future__ import annotations
-
 import compileall
 import json
 import os

@@ -5,8 +5,6 @@ and host name namespaces. The image is this machine's /usr and the working tree,
 with a field that is not in `IMPLEMENTED` fails the test. Limits and seccomp are not enforced.
 """
 
-from __future__ import annotations
-
 import base64
 import itertools
 import json

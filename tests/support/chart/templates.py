@@ -1,7 +1,5 @@
 """The objects that the Helm chart renders."""
 
-from __future__ import annotations
-
 import subprocess
 
 import yaml

@@ -3,8 +3,6 @@
 Both speak over real sockets on 127.0.0.1.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 from collections.abc import AsyncIterator, Awaitable, Callable

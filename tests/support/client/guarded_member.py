@@ -1,7 +1,5 @@
 """A fake member that wants a token."""
 
-from __future__ import annotations
-
 from kvorum.client.calls.methods import AUTHENTICATE, RANGE
 from kvorum.errors import (
     AuthFailedError,

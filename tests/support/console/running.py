@@ -1,7 +1,5 @@
 """A running `kvorum console`, and requests to it."""
 
-from __future__ import annotations
-
 import http.client
 import json
 import signal

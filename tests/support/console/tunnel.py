@@ -1,7 +1,5 @@
 """A forwarded port, as `kubectl port-forward` makes one."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator, Callable
 

@@ -1,7 +1,5 @@
 """Sample databases with rows in every bucket."""
 
-from __future__ import annotations
-
 import subprocess
 import sys
 from collections.abc import Iterator

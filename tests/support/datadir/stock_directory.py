@@ -1,7 +1,5 @@
 """Builds data directories in stock etcd's format: WAL, Raft snapshots and bbolt file."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator, Mapping
 from dataclasses import dataclass, field
 from pathlib import Path

@@ -1,7 +1,5 @@
 """In-process clusters with real ports and files, for tests that inspect the members."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import time

@@ -1,7 +1,5 @@
 """A member that reaches its quota."""
 
-from __future__ import annotations
-
 import pytest
 
 from kvorum.client import Client, ClientOptions

@@ -3,8 +3,6 @@
 For tests that hand a data directory from stock etcd to Kvorum and back.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from pathlib import Path
 

@@ -3,8 +3,6 @@
 The requests are the same on every server, so the answers can be compared word by word.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable, Iterator
 from contextlib import closing, contextmanager

@@ -1,7 +1,5 @@
 """What the tests of backups ask of members and files, whoever wrote them."""
 
-from __future__ import annotations
-
 import json
 import subprocess
 from dataclasses import dataclass

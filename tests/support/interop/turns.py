@@ -1,7 +1,5 @@
 """Programs that take turns on the data directories of a cluster, killed under load."""
 
-from __future__ import annotations
-
 import asyncio
 from collections import Counter
 from collections.abc import Awaitable, Callable, Iterator, Mapping, Sequence

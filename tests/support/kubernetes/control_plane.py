@@ -1,7 +1,5 @@
 """A real kube-apiserver and controller manager on 127.0.0.1, without kubelets or a scheduler."""
 
-from __future__ import annotations
-
 import http.client
 import json
 import os

@@ -1,7 +1,5 @@
 """A node that kubeadm sets up."""
 
-from __future__ import annotations
-
 import hashlib
 import json
 import os

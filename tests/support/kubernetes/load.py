@@ -1,7 +1,5 @@
 """Continuous writes and watches through an API server, as a controller makes them."""
 
-from __future__ import annotations
-
 import itertools
 import json
 import threading

@@ -1,7 +1,5 @@
 """Transactions with and without duplicate keys."""
 
-from __future__ import annotations
-
 from tests.support.mvcc.stores import delete_op, put_op, txn_op
 
 FROM_KEY = b"\0"

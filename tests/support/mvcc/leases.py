@@ -1,7 +1,5 @@
 """A minimal `LeaseAttacher`, in place of the lessor."""
 
-from __future__ import annotations
-
 
 class LeaseBook:
     def __init__(self, *lease_ids: int) -> None:

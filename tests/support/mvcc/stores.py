@@ -1,7 +1,5 @@
 """A store on a real backend, with shorthands for requests."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import contextmanager
 from itertools import chain, groupby, starmap

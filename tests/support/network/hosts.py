@@ -3,8 +3,6 @@
 Source: Linux manual page mount_namespaces(7).
 """
 
-from __future__ import annotations
-
 import ctypes
 from collections.abc import Callable, Mapping
 from concurrent.futures import ThreadPoolExecutor

@@ -7,8 +7,6 @@ Source: Linux manual pages network_namespaces(7), setns(2), netdevice(7);
 Documentation/networking/tuntap.rst.
 """
 
-from __future__ import annotations
-
 import ctypes
 import fcntl
 import functools

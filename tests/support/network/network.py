@@ -1,7 +1,5 @@
 """The network as a test sees it: nodes by their number, rules by pairs of them."""
 
-from __future__ import annotations
-
 import contextlib
 import json
 import os

@@ -11,8 +11,6 @@ Nodes are numbered in the order of the arguments. The end of the control socket 
 it never outlives the test. It is no thread of the test, whose computing would delay packets.
 """
 
-from __future__ import annotations
-
 import heapq
 import json
 import os

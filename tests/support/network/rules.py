@@ -1,7 +1,5 @@
 """What a link does to packets, decided for one packet at a time. Pure: no clock, no I/O."""
 
-from __future__ import annotations
-
 from dataclasses import asdict, dataclass, field
 from random import Random
 from typing import Any

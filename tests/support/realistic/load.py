@@ -1,7 +1,5 @@
 """Clients of a realistic cluster that write and watch in the background, by host name."""
 
-from __future__ import annotations
-
 import asyncio
 import itertools
 import threading

@@ -3,8 +3,6 @@
 `python -m bench.slow_disks` runs this for several fsync times, beside stock.
 """
 
-from __future__ import annotations
-
 import asyncio
 import math
 import time

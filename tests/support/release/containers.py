@@ -1,7 +1,5 @@
 """Containers without an engine: `unshare` and `nsenter` on a root file system."""
 
-from __future__ import annotations
-
 import os
 import platform
 import shlex

@@ -1,7 +1,5 @@
 """Clients that use a cluster at the same time and write down what they were told."""
 
-from __future__ import annotations
-
 import random
 import threading
 import time

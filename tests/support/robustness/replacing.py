@@ -6,8 +6,6 @@ was told, for the checkers, and a `HeartbeatThread` at each member measures how 
 write.
 """
 
-from __future__ import annotations
-
 import itertools
 import threading
 import time

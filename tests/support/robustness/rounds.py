@@ -4,8 +4,6 @@ Every round has its own keys, a crowd of clients, watches on every member, and a
 that the clients and the watches were told.
 """
 
-from __future__ import annotations
-
 import random
 from collections.abc import Callable
 from contextlib import ExitStack

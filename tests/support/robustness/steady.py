@@ -1,7 +1,5 @@
 """Puts at an even rate, whoever answers; what was acknowledged is written down."""
 
-from __future__ import annotations
-
 import random
 import threading
 import time

@@ -1,7 +1,5 @@
 """Clients of the sans-IO HTTP/2 connection, and fake gRPC methods for them to call."""
 
-from __future__ import annotations
-
 import asyncio
 import struct
 from dataclasses import dataclass, field

@@ -1,7 +1,5 @@
 """The backup service's status page."""
 
-from __future__ import annotations
-
 import contextlib
 import json
 from datetime import UTC, datetime

@@ -1,7 +1,5 @@
 """The flag that names a cluster."""
 
-from __future__ import annotations
-
 from tests.support.cluster import Cluster
 
 

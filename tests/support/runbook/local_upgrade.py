@@ -1,7 +1,5 @@
 """An upgrade of a local cluster."""
 
-from __future__ import annotations
-
 import os
 import signal
 from collections.abc import Iterator, Sequence

@@ -10,8 +10,6 @@ Kvorum is in `/opt/kvorum/bin`.
 Source: systemd(1); the interface of containers in systemd's documentation; unshare(1).
 """
 
-from __future__ import annotations
-
 import contextlib
 import os
 import shlex

@@ -10,8 +10,6 @@ fails a test that leaves a command of an opened section out.
 With KVORUM_REWRITE_DOCS=1, output that differs is written into the page instead. Read the diff.
 """
 
-from __future__ import annotations
-
 import contextlib
 import difflib
 import os

@@ -1,7 +1,5 @@
 """A client that writes all the time, and knows what it was told is written."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Sequence
 

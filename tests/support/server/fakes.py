@@ -1,7 +1,5 @@
 """A fake peer API client and a recording logger."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Any
 

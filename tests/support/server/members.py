@@ -1,7 +1,5 @@
 """A single `EtcdServer` on real files, without listeners."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import inspect

@@ -1,7 +1,5 @@
 """Writes LMDB databases as releases up to 0.8.0 did. tests/compat has those of real releases."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping
 from hashlib import sha256
 from itertools import chain

@@ -1,7 +1,5 @@
 """Small WALs for tests."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """Permission checks. `tests/interop/test_auth_matrix` compares the verdicts with stock's."""
 
-from __future__ import annotations
-
 from random import Random
 from typing import Any
 from unittest.mock import Mock

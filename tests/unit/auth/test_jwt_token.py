@@ -1,7 +1,5 @@
 """Signed tokens, by every method of stock, and the keys that do not fit."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from pathlib import Path
 from random import Random

@@ -1,5 +1,3 @@
-from __future__ import annotations
-
 from kvorum.auth import passwords
 from kvorum.auth.passwords import PasswordCache, hash_password, is_password
 

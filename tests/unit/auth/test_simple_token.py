@@ -1,5 +1,3 @@
-from __future__ import annotations
-
 from kvorum.auth import simple_token
 from kvorum.auth.simple_token import SimpleTokens, index_of, new_token_secret
 from tests.support.server.members import Clock

@@ -1,7 +1,5 @@
 """Applying user and role changes. `tests/interop/test_auth_equal` compares it with stock."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from pathlib import Path
 from random import Random

@@ -1,7 +1,5 @@
 """A server that relays calls to a real member, except for one fault at one step."""
 
-from __future__ import annotations
-
 import asyncio
 from collections import Counter
 from collections.abc import AsyncIterator, Callable

@@ -4,8 +4,6 @@ A case either returns the right result or raises the error that `expected` state
 draws a sample by the seed, and the extended tier runs all cases.
 """
 
-from __future__ import annotations
-
 import asyncio
 import itertools
 import random

@@ -1,7 +1,5 @@
 """The client against a real member, with a network that breaks."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Iterator
 

@@ -1,7 +1,5 @@
 """Errors as values in a Python program."""
 
-from __future__ import annotations
-
 import copy
 import inspect
 import pickle

@@ -1,7 +1,5 @@
 """Leases: the keep-alive loop, against a member that a test directs."""
 
-from __future__ import annotations
-
 import asyncio
 import random
 import sys

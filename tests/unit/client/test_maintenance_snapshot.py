@@ -1,7 +1,5 @@
 """A snapshot as the client's users see it."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator
 from contextlib import aclosing

@@ -1,7 +1,5 @@
 """The cost of a paged list, on a model of stock etcd that counts the keys it walks over."""
 
-from __future__ import annotations
-
 import random
 from bisect import bisect_left
 from types import SimpleNamespace

@@ -1,7 +1,5 @@
 """What a cache and a watch with `initial=True` read, buffer and deliver when they resume."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator
 

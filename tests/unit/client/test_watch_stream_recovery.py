@@ -1,7 +1,5 @@
 """Watches that meet compactions, stale tokens, restores and members without a leader."""
 
-from __future__ import annotations
-
 import asyncio
 import shutil
 from collections.abc import AsyncIterator, Iterator

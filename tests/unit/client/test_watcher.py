@@ -1,7 +1,5 @@
 """Watches against a member that a test directs."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator
 from typing import Any

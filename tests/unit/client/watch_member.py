@@ -1,7 +1,5 @@
 """A fake member with a scripted Watch service."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator
 

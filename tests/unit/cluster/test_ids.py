@@ -1,7 +1,5 @@
 """Ids, against values that stock etcd computed."""
 
-from __future__ import annotations
-
 from hypothesis import given
 from hypothesis import strategies as st
 

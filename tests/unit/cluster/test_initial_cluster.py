@@ -1,7 +1,5 @@
 """Texts as etcdutl 3.5 gave them for `snapshot restore`."""
 
-from __future__ import annotations
-
 import pytest
 
 from kvorum.cluster.initial_cluster import check_advertised

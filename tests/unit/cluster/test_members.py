@@ -1,7 +1,5 @@
 """The membership, on a real backend."""
 
-from __future__ import annotations
-
 import pytest
 
 from kvorum.cluster.member import Member

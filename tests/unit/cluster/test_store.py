@@ -1,7 +1,5 @@
 """The membership buckets: stock's keys and values, and corruption."""
 
-from __future__ import annotations
-
 import pytest
 
 from kvorum.cluster.member import Member

@@ -1,7 +1,5 @@
 """URL lists: texts as stock 3.5.1 printed them."""
 
-from __future__ import annotations
-
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st

@@ -1,7 +1,5 @@
 """The version-2 dump: ours reads back, stock's is read, and stock starts from ours."""
 
-from __future__ import annotations
-
 import contextlib
 import json
 from pathlib import Path

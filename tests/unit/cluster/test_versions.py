@@ -1,5 +1,3 @@
-from __future__ import annotations
-
 import pytest
 
 from kvorum.cluster.versions import DowngradeError, check_not_downgraded, next_cluster_version

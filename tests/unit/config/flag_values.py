@@ -6,8 +6,6 @@ which is the reason without what stands in front of it (`invalid value "…" for
 where `whole` is set, everything.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from typing import Any
 

@@ -1,7 +1,5 @@
 """The configuration file: stock 3.5.1's keys and error texts."""
 
-from __future__ import annotations
-
 from collections import Counter
 from pathlib import Path
 from random import Random

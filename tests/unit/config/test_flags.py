@@ -1,7 +1,5 @@
 """The flag table, deprecated names and feature gates."""
 
-from __future__ import annotations
-
 import ast
 import re
 from dataclasses import fields

@@ -1,7 +1,5 @@
 """Flags by which the founders of a cluster find each other."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

@@ -3,8 +3,6 @@
 That the texts are stock's is seen by running 3.5 with the same wrong values.
 """
 
-from __future__ import annotations
-
 import json
 import re
 import subprocess

@@ -1,7 +1,5 @@
 """Flags of the JSON gateway and of plain HTTP."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import Any
 

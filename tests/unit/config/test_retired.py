@@ -1,7 +1,5 @@
 """Flags of etcd 3.2 to 3.5: their successors, their warnings, and the versions that refuse them."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

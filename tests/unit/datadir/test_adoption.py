@@ -1,7 +1,5 @@
 """Adoption of stock etcd's directories, made by hand. Real ones: tests/interop/test_adoption.py."""
 
-from __future__ import annotations
-
 import fcntl
 import json
 from collections.abc import Iterator

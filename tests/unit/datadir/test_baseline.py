@@ -1,7 +1,5 @@
 """A baseline notices any damage, and tolerates only what further Raft entries can do."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from pathlib import Path
 from random import Random

@@ -1,7 +1,5 @@
 """Conversion of hand-made LMDB databases. Those of real releases: tests/compat."""
 
-from __future__ import annotations
-
 import fcntl
 import shutil
 from pathlib import Path

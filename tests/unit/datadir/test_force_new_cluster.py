@@ -1,7 +1,5 @@
 """The entries that `--force-new-cluster` appends to a real WAL."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

@@ -1,7 +1,5 @@
 """Migrations of stopped members' directories. Stock etcd starts on them: tests/interop."""
 
-from __future__ import annotations
-
 import asyncio
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """A rescue keeps every sound key, and names what it cannot keep."""
 
-from __future__ import annotations
-
 from contextlib import closing
 from itertools import product
 from random import Random

@@ -1,7 +1,5 @@
 """Texts of refusals are those of etcdutl 3.5.1, up to the `;` or `:` where our advice begins."""
 
-from __future__ import annotations
-
 import os
 import re
 import time

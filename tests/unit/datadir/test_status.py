@@ -1,7 +1,5 @@
 """Texts are those of etcdutl 3.5.1 where it has one (it dies of SIGBUS for a truncated file)."""
 
-from __future__ import annotations
-
 import fcntl
 import os
 from dataclasses import replace

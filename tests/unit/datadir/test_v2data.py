@@ -1,7 +1,5 @@
 """Detecting v2 user data in a snapshot and in the requests after it."""
 
-from __future__ import annotations
-
 import json
 from typing import Any
 

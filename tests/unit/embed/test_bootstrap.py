@@ -1,7 +1,5 @@
 """The founding members: texts as stock 3.5.1 logged them."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

@@ -1,7 +1,5 @@
 """What a member asks of the cluster that it is to join; the cluster is a server that says so."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 from collections.abc import Mapping

@@ -1,7 +1,5 @@
 """The founding members that records name. Records and addresses are given; the rest is real."""
 
-from __future__ import annotations
-
 import pytest
 
 from kvorum.client.calls.srv import LookupFailedError, Target

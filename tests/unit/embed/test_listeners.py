@@ -1,7 +1,5 @@
 """The ports of a member: gRPC and plain HTTP together or apart, and the ports for metrics."""
 
-from __future__ import annotations
-
 import asyncio
 from contextlib import AsyncExitStack
 from functools import partial

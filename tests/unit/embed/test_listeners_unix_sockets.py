@@ -1,7 +1,5 @@
 """Members that listen on Unix sockets: what a URL means, and what becomes of the socket's file."""
 
-from __future__ import annotations
-
 import os
 import signal
 import socket

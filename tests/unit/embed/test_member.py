@@ -1,7 +1,5 @@
 """A whole member as an object: its life, failed starts, failing disks, stops under load."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import socket

@@ -1,7 +1,5 @@
 """Members that are new or were away, until they serve, and are of use."""
 
-from __future__ import annotations
-
 import logging
 from pathlib import Path
 

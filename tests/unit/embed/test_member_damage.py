@@ -1,7 +1,5 @@
 """A running member whose database is damaged, and the scrub that finds that."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 from base64 import b64encode

@@ -1,7 +1,5 @@
 """What one member shows of the version that it presents itself as."""
 
-from __future__ import annotations
-
 import asyncio
 import http.client
 import json

@@ -1,7 +1,5 @@
 """Lease requests while the leader of three members in this process changes."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

@@ -1,7 +1,5 @@
 """An operator deletes, moves or replaces the files of a running member."""
 
-from __future__ import annotations
-
 import asyncio
 import errno
 import os

@@ -1,7 +1,5 @@
 """A member whose `*.snap` files are gone, after its first WAL segment has been purged."""
 
-from __future__ import annotations
-
 import os
 from dataclasses import replace
 

@@ -1,7 +1,5 @@
 """RangeStream of a whole member, as the client library uses it."""
 
-from __future__ import annotations
-
 from contextlib import aclosing
 from pathlib import Path
 

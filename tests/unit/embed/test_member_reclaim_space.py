@@ -1,7 +1,5 @@
 """Members that make room by themselves: by schedule and rule, and when the cluster is full."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Sequence
 from functools import partial

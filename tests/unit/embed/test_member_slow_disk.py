@@ -1,7 +1,5 @@
 """Three members in this process, one of which has a slow disk."""
 
-from __future__ import annotations
-
 import threading
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """Options that ask something of the system: sockets, memory, where connections come from."""
 
-from __future__ import annotations
-
 import asyncio
 import resource
 import socket

@@ -1,7 +1,5 @@
 """Clients that open connections cannot take the files that the member itself needs."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 import shlex

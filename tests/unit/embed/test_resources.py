@@ -1,7 +1,5 @@
 """The preflight of a migration finds what would stop a start, and changes nothing."""
 
-from __future__ import annotations
-
 import shutil
 import sys
 from dataclasses import fields, replace

@@ -1,7 +1,5 @@
 """The log and a metric tell when a certificate ends."""
 
-from __future__ import annotations
-
 from datetime import UTC, datetime, timedelta
 from pathlib import Path
 from urllib.request import urlopen

@@ -1,7 +1,5 @@
 """Traces, as a collector of OpenTelemetry gets them from a member."""
 
-from __future__ import annotations
-
 import asyncio
 import builtins
 from collections.abc import Iterator, Mapping

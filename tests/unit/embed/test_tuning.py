@@ -1,7 +1,5 @@
 """An embedded member leaves the interpreter as it found it."""
 
-from __future__ import annotations
-
 import gc
 import socket
 import sys

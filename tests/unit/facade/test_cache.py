@@ -1,7 +1,5 @@
 """The cache of `Etcd` and `AsyncEtcd`. test_etcd_model.py compares its contents with a dict."""
 
-from __future__ import annotations
-
 import asyncio
 import queue
 from concurrent.futures import ThreadPoolExecutor

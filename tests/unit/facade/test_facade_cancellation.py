@@ -1,7 +1,5 @@
 """A cancellation at any await leaves no lease, key, task or connection, and no dead object."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator
 from itertools import count

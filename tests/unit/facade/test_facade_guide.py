@@ -1,7 +1,5 @@
 """The examples of the guide run, in order, as one program."""
 
-from __future__ import annotations
-
 import re
 from pathlib import Path
 

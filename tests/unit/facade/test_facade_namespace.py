@@ -5,8 +5,6 @@ The imported tests run again here. Their fixtures check the keys just outside th
 
 # ruff: noqa: F401
 
-from __future__ import annotations
-
 import multiprocessing
 import pickle
 

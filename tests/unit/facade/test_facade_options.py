@@ -1,7 +1,5 @@
 """An option or a variable takes effect or is refused, and a dropped watch ends."""
 
-from __future__ import annotations
-
 import asyncio
 import gc
 import weakref

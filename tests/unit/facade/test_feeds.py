@@ -1,7 +1,5 @@
 """Reads of a prefix, previous values, and the watch that lists again after a compaction."""
 
-from __future__ import annotations
-
 import random
 from concurrent.futures import ThreadPoolExecutor
 

@@ -1,7 +1,5 @@
 """When `Election.run` campaigns again, returns and raises."""
 
-from __future__ import annotations
-
 import asyncio
 import signal
 import threading

@@ -1,7 +1,5 @@
 """Whose key a registration writes and deletes. Outages are in `test_client_disturbances.py`."""
 
-from __future__ import annotations
-
 import asyncio
 import threading
 from concurrent.futures import ThreadPoolExecutor

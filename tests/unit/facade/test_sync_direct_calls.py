@@ -1,7 +1,5 @@
 """A busy `Etcd` makes its calls on a connection of its own, with the same outcomes."""
 
-from __future__ import annotations
-
 import asyncio
 import random
 import socket

@@ -1,7 +1,5 @@
 """A transaction means what it reads like, on Kvorum and on stock etcd."""
 
-from __future__ import annotations
-
 import pytest
 
 from kvorum import AsyncEtcd, Etcd

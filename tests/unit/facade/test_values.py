@@ -1,7 +1,5 @@
 """The conversion of watch responses, against one event at a time."""
 
-from __future__ import annotations
-
 from random import Random
 
 import pytest

@@ -1,7 +1,5 @@
 """A running watch leaves a member on which a request has failed, but only if that is hung."""
 
-from __future__ import annotations
-
 import pytest
 
 from kvorum import AsyncEtcd, ClientOptions, DeadlineExceededError, Etcd

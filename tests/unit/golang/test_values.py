@@ -1,7 +1,5 @@
 """Expected texts are those of Go 1.16, seen in stock etcdctl's errors and outputs."""
 
-from __future__ import annotations
-
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st

@@ -1,7 +1,5 @@
 """Rules of HTTP/2 that a client may break, one by one; numbers are sections of RFC 9113."""
 
-from __future__ import annotations
-
 import pytest
 
 from kvorum.http2.errors import ErrorCode

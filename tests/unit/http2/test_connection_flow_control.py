@@ -1,7 +1,5 @@
 """Flow control in both directions, and backpressure."""
 
-from __future__ import annotations
-
 import asyncio
 import random
 

@@ -1,7 +1,5 @@
 """Any bytes at all: nothing is raised, nothing grows without bound."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Iterator
 

@@ -1,7 +1,5 @@
 """The decoder of header blocks, against the encoder of the library hpack."""
 
-from __future__ import annotations
-
 import hpack
 import pytest
 from hypothesis import given

@@ -1,7 +1,5 @@
 """Huffman-coded strings, held against the decoder of the library."""
 
-from __future__ import annotations
-
 import pytest
 from hpack.exceptions import HPACKDecodingError
 from hpack.huffman import HuffmanEncoder

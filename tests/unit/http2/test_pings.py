@@ -1,7 +1,5 @@
 """The ping policy, on a fake clock."""
 
-from __future__ import annotations
-
 import pytest
 
 from kvorum.http2.errors import ErrorCode, Http2Error

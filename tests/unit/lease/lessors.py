@@ -1,7 +1,5 @@
 """A fake clock, and a lessor on a real backend."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Random grants, renewals, clocks, leaders and restarts, beside a lessor that keeps it simple."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass, field
 from math import ceil
 from typing import Any

@@ -1,7 +1,5 @@
 """The file of the audit log, on real files, pipes and a full disk."""
 
-from __future__ import annotations
-
 import json
 import stat
 import threading

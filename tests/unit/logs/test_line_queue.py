@@ -1,7 +1,5 @@
 """Log outputs whose reader has stopped."""
 
-from __future__ import annotations
-
 import json
 import os
 import signal

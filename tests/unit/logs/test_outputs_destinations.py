@@ -1,7 +1,5 @@
 """Log destinations (several, rotated, the journal), levels and redaction."""
 
-from __future__ import annotations
-
 import json
 import os
 import signal

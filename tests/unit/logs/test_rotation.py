@@ -1,7 +1,5 @@
 """Rotation of log files, on real files."""
 
-from __future__ import annotations
-
 import gzip
 import os
 import re

@@ -3,8 +3,6 @@
 It is slow and obviously right; the real store has to agree with it in everything.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from dataclasses import dataclass
 

@@ -1,7 +1,5 @@
 """Stock 3.5.1 and 3.4.23 gave these answers; tests/interop asks them again."""
 
-from __future__ import annotations
-
 import pytest
 
 from kvorum.errors import (

@@ -1,7 +1,5 @@
 """Hashes that compactions make: alike on members that made the same compactions."""
 
-from __future__ import annotations
-
 import pytest
 
 from kvorum.mvcc.compaction_hash import HASHES_KEPT

@@ -1,5 +1,3 @@
-from __future__ import annotations
-
 from kvorum.mvcc.events import Event
 from kvorum.proto.kv_pb2 import Event as EventMessage
 from kvorum.proto.kv_pb2 import KeyValue

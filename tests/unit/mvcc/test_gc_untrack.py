@@ -1,7 +1,5 @@
 """The work of the garbage collector does not grow with the number of keys."""
 
-from __future__ import annotations
-
 import gc
 
 import pytest

@@ -1,7 +1,5 @@
 """Values of live stock members are compared in tests/interop/test_stock_hash.py."""
 
-from __future__ import annotations
-
 import google_crc32c
 import pytest
 

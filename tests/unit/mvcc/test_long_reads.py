@@ -1,7 +1,5 @@
 """Reads in steps: the answer is that of the same read in one go, whatever happens in between."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from itertools import count
 from typing import Any

@@ -1,7 +1,5 @@
 """A range in pieces: put together it is the range; in between, the store may do what it likes."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any
 

@@ -1,7 +1,5 @@
 """A range that selects by the index responds alike, and loads only the values that it returns."""
 
-from __future__ import annotations
-
 import random
 from functools import partial
 from typing import Any

@@ -1,7 +1,5 @@
 """One request each. Random ones, with every option at once, are in test_model.py."""
 
-from __future__ import annotations
-
 import pytest
 
 from kvorum.errors import CorruptionError, KeyNotFoundError, LeaseNotFoundError

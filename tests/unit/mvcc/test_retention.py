@@ -1,7 +1,5 @@
 """`--auto-compaction-mode` and `-retention`, value by value as 3.5.1 takes them."""
 
-from __future__ import annotations
-
 import pytest
 
 from kvorum.config.config import Config

@@ -1,7 +1,5 @@
 """An index that was saved and brought up to date is the index that all rows give."""
 
-from __future__ import annotations
-
 import dataclasses
 import shutil
 from collections.abc import Iterator

@@ -3,8 +3,6 @@
 What a whole etcd answers to random requests is compared in tests/interop/test_stock_hash.py.
 """
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

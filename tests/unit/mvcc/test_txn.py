@@ -1,7 +1,5 @@
 """Transactions. Random ones are compared with stock in tests/interop/test_stock_hash.py."""
 
-from __future__ import annotations
-
 import sys
 from collections.abc import Iterator
 from typing import Any

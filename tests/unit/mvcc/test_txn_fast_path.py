@@ -1,7 +1,5 @@
 """Compare and put: what is recognised is answered, and changes the store, as any transaction."""
 
-from __future__ import annotations
-
 import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st

@@ -1,7 +1,5 @@
 """The work of a writing transaction is measured, in steps, before it is proposed."""
 
-from __future__ import annotations
-
 import random
 
 import pytest

@@ -1,7 +1,5 @@
 """No step of a read does much, whatever is stored. The tests count what the store hands out."""
 
-from __future__ import annotations
-
 import random
 from collections.abc import Callable, Iterator
 from typing import Any

@@ -1,7 +1,5 @@
 """A cluster as its members tell it, ours and stock's."""
 
-from __future__ import annotations
-
 import asyncio
 import shutil
 from pathlib import Path

@@ -1,7 +1,5 @@
 """The samples of the console's charts."""
 
-from __future__ import annotations
-
 from itertools import pairwise
 from random import Random
 

@@ -1,7 +1,5 @@
 """Findings that no cluster of a test has: clocks, certificates, growth, old versions."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from datetime import UTC, datetime, timedelta
 from random import Random

@@ -1,7 +1,5 @@
 """Whatever reads or rewrites a file of etcd or Kubernetes takes the forms that Go takes."""
 
-from __future__ import annotations
-
 import json
 from types import SimpleNamespace
 

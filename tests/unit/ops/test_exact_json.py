@@ -1,7 +1,5 @@
 """JSON that keeps its numbers and names, also as a Kubernetes object."""
 
-from __future__ import annotations
-
 import pytest
 
 from kvorum.ops.deploy.pods import as_yaml

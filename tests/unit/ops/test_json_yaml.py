@@ -1,7 +1,5 @@
 """The YAML tab of a JSON value."""
 
-from __future__ import annotations
-
 import json
 from random import Random
 

@@ -1,7 +1,5 @@
 """Paging, listing and permissions' ranges, against a sorted list of keys."""
 
-from __future__ import annotations
-
 import asyncio
 from bisect import bisect_left
 from collections.abc import Callable, Iterable

@@ -1,7 +1,5 @@
 """The size of a member's history, which is read without the values that a revision deletes."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator
 from contextlib import aclosing, suppress
 from random import Random

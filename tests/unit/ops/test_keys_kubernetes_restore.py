@@ -1,7 +1,5 @@
 """Restored objects have no reason to be deleted again. A real API server: tests/kubernetes/."""
 
-from __future__ import annotations
-
 import json
 import random
 from collections import Counter

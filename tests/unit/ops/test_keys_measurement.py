@@ -1,7 +1,5 @@
 """Space usage in bounded memory, and the pace of its scan, against plain lists."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator
 from random import Random

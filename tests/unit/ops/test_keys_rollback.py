@@ -1,7 +1,5 @@
 """A rollback of keys is atomic."""
 
-from __future__ import annotations
-
 import random
 from collections.abc import AsyncIterator, Iterator
 from typing import Any

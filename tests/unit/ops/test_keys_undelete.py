@@ -1,7 +1,5 @@
 """A large `kvorum keys undelete` overwrites nothing, and says what remains missing."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator
 from typing import Any
 

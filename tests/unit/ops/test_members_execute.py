@@ -1,7 +1,5 @@
 """A member counts as removed when the cluster says so, not when one member has not heard of it."""
 
-from __future__ import annotations
-
 from types import SimpleNamespace
 from typing import Any, cast
 

@@ -1,7 +1,5 @@
 """The plans of membership changes, and their rejections, for clusters in any state."""
 
-from __future__ import annotations
-
 import random
 import re
 from dataclasses import replace

@@ -3,8 +3,6 @@
 tests/runbook/test_recover_quorum.py covers the rest.
 """
 
-from __future__ import annotations
-
 import asyncio
 import os
 import shutil

@@ -1,5 +1,3 @@
-from __future__ import annotations
-
 from kvorum.ops.recovery import bump
 from tests.support.cases import for_each
 

@@ -1,7 +1,5 @@
 """A restored data directory appears only once it is verified, and belongs to a new cluster."""
 
-from __future__ import annotations
-
 from dataclasses import asdict, replace
 from itertools import product
 from pathlib import Path

@@ -1,7 +1,5 @@
 """The connection that a manifest gives, and the keys that make kubeadm name an image."""
 
-from __future__ import annotations
-
 import json
 from pathlib import Path, PurePosixPath
 

@@ -1,7 +1,5 @@
 """The preflight checks and the order of an upgrade."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 import pytest

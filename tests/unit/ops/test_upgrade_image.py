@@ -1,7 +1,5 @@
 """The preflight checks of a Pod's image, against a stand-in for crictl."""
 
-from __future__ import annotations
-
 import re
 from pathlib import Path
 from random import Random

@@ -1,7 +1,5 @@
 """The failure of a rewritten Pod, with real processes and a stand-in for crictl."""
 
-from __future__ import annotations
-
 import json
 import subprocess
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """Any user can start a process that looks like a member. Root must give it nothing."""
 
-from __future__ import annotations
-
 import os
 import select
 import signal

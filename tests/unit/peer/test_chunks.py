@@ -1,7 +1,5 @@
 """The chunked coding: read as h11 writes it, however it is cut, and refused where it is none."""
 
-from __future__ import annotations
-
 import h11
 import pytest
 from hypothesis import given

@@ -1,7 +1,5 @@
 """The two streams between members: what one side writes the other reads, however it is cut."""
 
-from __future__ import annotations
-
 import random
 
 import pytest

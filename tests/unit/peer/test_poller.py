@@ -1,7 +1,5 @@
 """Probes and version requests keep their connection."""
 
-from __future__ import annotations
-
 import asyncio
 from contextlib import closing
 

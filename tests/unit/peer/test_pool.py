@@ -1,7 +1,5 @@
 """Questions to other members, and the connections they are asked on."""
 
-from __future__ import annotations
-
 import asyncio
 import socket
 import struct

@@ -1,7 +1,5 @@
 """The peer port and senders that are none of ours, or talk nonsense."""
 
-from __future__ import annotations
-
 from itertools import pairwise
 from typing import Any
 

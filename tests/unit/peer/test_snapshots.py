@@ -1,7 +1,5 @@
 """Snapshot transfer between two members, over real sockets."""
 
-from __future__ import annotations
-
 import asyncio
 import errno
 import os

@@ -1,7 +1,5 @@
 """Two members over real sockets, and one beside peers that are slow, dead, rude or strange."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 from itertools import pairwise

@@ -1,7 +1,5 @@
 """Peer transports on real sockets with a recording Raft handler, and fake peers."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import tempfile

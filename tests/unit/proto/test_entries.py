@@ -1,7 +1,5 @@
 """Parsing the data of Raft entries."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

@@ -1,7 +1,5 @@
 """The hand-written request parsers agree with the protobuf library."""
 
-from __future__ import annotations
-
 import random
 from typing import Any
 

@@ -1,7 +1,5 @@
 """The generated modules are those of the `.proto` texts beside them."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

@@ -1,7 +1,5 @@
 """The slotted raft records against the classes that protobuf makes of raft.proto."""
 
-from __future__ import annotations
-
 import random
 from typing import Any
 

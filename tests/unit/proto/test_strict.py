@@ -1,7 +1,5 @@
 """Why bytes are no message, in stock's words; expectations as stock etcd 3.5.1 answered."""
 
-from __future__ import annotations
-
 import re
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Discovery of members by DNS SRV records."""
 
-from __future__ import annotations
-
 import contextlib
 import socket
 import ssl

@@ -1,7 +1,5 @@
 """The proxy's cache of Range responses."""
 
-from __future__ import annotations
-
 import asyncio
 from typing import Any
 from unittest.mock import patch

@@ -1,7 +1,5 @@
 """The gateway between real sockets."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 from collections.abc import AsyncIterator, Sequence

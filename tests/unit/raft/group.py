@@ -1,7 +1,5 @@
 """Small groups of Raft nodes with synchronous, ordered and reliable delivery."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from contextlib import suppress
 from random import Random

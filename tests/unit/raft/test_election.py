@@ -1,7 +1,5 @@
 """Elections. Sections are those of the Raft paper ("5.2") and of the thesis ("thesis 9.6")."""
 
-from __future__ import annotations
-
 from random import Random
 from typing import Any
 

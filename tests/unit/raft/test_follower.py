@@ -1,7 +1,5 @@
 """What a follower does with its leader's messages. Sections are those of the Raft paper."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

@@ -1,7 +1,5 @@
 """What a leader does. Sections are those of the Raft paper and of the thesis."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

@@ -1,7 +1,5 @@
 """What others may be told of a member at any later time, without the member."""
 
-from __future__ import annotations
-
 import pytest
 
 from kvorum.proto.raftpb import Message, MessageType

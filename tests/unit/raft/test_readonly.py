@@ -1,7 +1,5 @@
 """The read queue alone, and ReadIndex on cores under random message delays."""
 
-from __future__ import annotations
-
 from collections import defaultdict, deque
 from random import Random
 

@@ -1,7 +1,5 @@
 """How a leader gets back to pipelining entries to a member."""
 
-from __future__ import annotations
-
 from kvorum.proto.raftpb import ConfState, Message, MessageType
 from kvorum.raft import ProgressState
 from tests.unit.raft.group import Group

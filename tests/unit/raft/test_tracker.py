@@ -1,5 +1,3 @@
-from __future__ import annotations
-
 from kvorum.raft import NO_LIMIT, Configuration
 from kvorum.raft.quorum import VoteResult
 from kvorum.raft.tracker import Tracker

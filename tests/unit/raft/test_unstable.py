@@ -1,5 +1,3 @@
-from __future__ import annotations
-
 from kvorum.raft.unstable import Unstable
 from tests.unit.raft.group import entries_of, snapshot_at
 

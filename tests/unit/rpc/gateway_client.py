@@ -1,7 +1,5 @@
 """A gateway on a real socket with fake gRPC methods, and an HTTP/1.1 client."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 from collections.abc import AsyncIterator, Sequence

@@ -1,7 +1,5 @@
 """How many connections are accepted, and what becomes of the others."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import socket

@@ -1,7 +1,5 @@
 """Connections on a socket: HTTP/2 and HTTP/1.1 on one port, keep-alive, back-pressure, the end."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import gc

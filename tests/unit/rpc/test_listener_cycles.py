@@ -3,8 +3,6 @@
 The members and the proxy run in this process, on uvloop in another thread, without the collector.
 """
 
-from __future__ import annotations
-
 import asyncio
 import threading
 from collections.abc import Coroutine, Iterator

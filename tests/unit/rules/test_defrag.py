@@ -1,7 +1,5 @@
 """Rules say which members are defragmented."""
 
-from __future__ import annotations
-
 import math
 
 import pytest

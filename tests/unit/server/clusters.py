@@ -1,7 +1,5 @@
 """`Cluster` objects on a real backend."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Real servers on real files in one event loop, connected by a network that the test controls."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 from collections.abc import AsyncIterator, Awaitable, Callable, Sequence

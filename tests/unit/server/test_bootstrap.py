@@ -1,7 +1,5 @@
 """Opening a data directory: new, as a first start left it, and with parts missing."""
 
-from __future__ import annotations
-
 import shutil
 import stat
 from contextlib import closing

@@ -1,7 +1,5 @@
 """The database survives a kill and a power failure at any moment."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys

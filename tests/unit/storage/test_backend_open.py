@@ -1,7 +1,5 @@
 """Opening a database: locking, and the rejection of invalid files."""
 
-from __future__ import annotations
-
 import os
 import threading
 import time

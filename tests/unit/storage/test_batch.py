@@ -1,7 +1,5 @@
 """The sorted keys of a batch, against `sorted`."""
 
-from __future__ import annotations
-
 from random import Random
 
 from kvorum.storage.batch import Batch

@@ -1,7 +1,5 @@
 """Copies of databases."""
 
-from __future__ import annotations
-
 import os
 from pathlib import Path
 

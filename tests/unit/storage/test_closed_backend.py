@@ -1,7 +1,5 @@
 """The error of a write to a full disk."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 from kvorum.storage.closed_backend import Refusal

@@ -1,7 +1,5 @@
 """The thread that commits batches."""
 
-from __future__ import annotations
-
 import threading
 import time
 

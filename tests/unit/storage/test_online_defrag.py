@@ -1,7 +1,5 @@
 """A database is written anew while it is in use, and nothing of it is lost."""
 
-from __future__ import annotations
-
 import random
 from collections.abc import Callable, Iterator
 from itertools import chain

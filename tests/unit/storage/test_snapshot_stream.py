@@ -1,7 +1,5 @@
 """The bytes of a snapshot."""
 
-from __future__ import annotations
-
 from hashlib import sha256
 from pathlib import Path
 from unittest.mock import Mock

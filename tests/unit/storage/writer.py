@@ -4,8 +4,6 @@ Row n is at revision n; the consistent index n covers the rows up to n. Run as a
 `python -m tests.unit.storage.writer PATH`.
 """
 
-from __future__ import annotations
-
 import itertools
 import sys
 from pathlib import Path

@@ -1,7 +1,5 @@
 """A TLS handshake in memory."""
 
-from __future__ import annotations
-
 import ssl
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """Chains, names and handshake messages that are built to be expensive to reject."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from dataclasses import replace
 from functools import cache

@@ -1,7 +1,5 @@
 """The check of a client's address against the DNS names in its certificate."""
 
-from __future__ import annotations
-
 import asyncio
 import socket
 from contextlib import ExitStack

@@ -1,7 +1,5 @@
 """OpenSSL accepts the certificates of our CA, and only for their purpose."""
 
-from __future__ import annotations
-
 import ssl
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """TLS on a connection, however its bytes come."""
 
-from __future__ import annotations
-
 import asyncio
 import errno
 import gc

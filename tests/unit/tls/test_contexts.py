@@ -1,7 +1,5 @@
 """Files that cannot be used are refused at the start, by name and with the reason."""
 
-from __future__ import annotations
-
 import os
 from pathlib import Path
 

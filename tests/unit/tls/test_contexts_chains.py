@@ -1,7 +1,5 @@
 """Chains of certificates: renewed CAs, revocation lists, and resumed sessions."""
 
-from __future__ import annotations
-
 import ssl
 from contextlib import suppress
 from dataclasses import replace

@@ -1,7 +1,5 @@
 """A peer certificate's problems are warnings at the start, and a reload must not add one."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from itertools import combinations, product
 from pathlib import Path

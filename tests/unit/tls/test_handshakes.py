@@ -1,7 +1,5 @@
 """The order in which a handshake thread serves clients that connect at once."""
 
-from __future__ import annotations
-
 import socket
 import threading
 from contextlib import ExitStack

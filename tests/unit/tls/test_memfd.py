@@ -1,7 +1,5 @@
 """Memfds on every build of Python, and what uses them."""
 
-from __future__ import annotations
-
 import ctypes
 import errno
 import os

@@ -1,7 +1,5 @@
 """Which hosts a certificate is good for."""
 
-from __future__ import annotations
-
 import pytest
 
 from kvorum.tls.names import PeerIdentity, names_to_look_up

@@ -1,7 +1,5 @@
 """Values that are reloaded when their files change."""
 
-from __future__ import annotations
-
 import os
 import ssl
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Trust that a changed file takes away is gone at once, whatever the state of the other files."""
 
-from __future__ import annotations
-
 import ssl
 from codecs import BOM_UTF8
 from contextlib import suppress

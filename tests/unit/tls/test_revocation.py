@@ -1,7 +1,5 @@
 """A CRL ends the open connections that it lists, on both sides, and no others."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager

@@ -1,7 +1,5 @@
 """A CA is replaced: at every moment the old and the new files trust each other."""
 
-from __future__ import annotations
-
 import shutil
 from collections.abc import Callable
 from itertools import count

@@ -1,7 +1,5 @@
 """Limits on the work and the log output that an unauthenticated peer can cause."""
 
-from __future__ import annotations
-
 import sys
 import time
 from collections.abc import Callable

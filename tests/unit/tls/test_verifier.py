@@ -1,7 +1,5 @@
 """Chains, names and files that Go accepts and OpenSSL by itself does not; and what both reject."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import os

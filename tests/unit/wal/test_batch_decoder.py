@@ -1,7 +1,5 @@
 """Batch decoding agrees with record-by-record decoding, also on corruption."""
 
-from __future__ import annotations
-
 import dataclasses
 from pathlib import Path
 from random import Random

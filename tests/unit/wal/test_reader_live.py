@@ -1,7 +1,5 @@
 """Reading the WAL of a running member."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from random import Random
 

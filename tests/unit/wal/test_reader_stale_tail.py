@@ -1,7 +1,5 @@
 """Entries that a leader or its snapshot has replaced are not replayed."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

@@ -1,5 +1,3 @@
-from __future__ import annotations
-
 import google_crc32c
 import pytest
 from hypothesis import given

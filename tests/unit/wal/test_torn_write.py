@@ -1,7 +1,5 @@
 """A torn tail is truncated; corruption anywhere else stops the start."""
 
-from __future__ import annotations
-
 import os
 from pathlib import Path
 from random import Random

@@ -4,8 +4,6 @@ The kernel takes the pages for written after such a failure: whoever reads them 
 memory, and a second flush does nothing. Only power loss shows what is on the disk.
 """
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

@@ -1,7 +1,5 @@
 """The server's event loop, which keeps working when no further thread can be started."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Coroutine
 from concurrent.futures import ThreadPoolExecutor

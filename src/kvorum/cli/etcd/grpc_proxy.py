@@ -1,7 +1,5 @@
 """`etcd grpc-proxy start`."""
 
-from __future__ import annotations
-
 import asyncio
 import signal
 import socket

@@ -3,8 +3,6 @@
 The layout is etcd's. Flags that Kvorum does not support yet are listed only at the end.
 """
 
-from __future__ import annotations
-
 import textwrap
 from collections.abc import Iterable
 

@@ -3,8 +3,6 @@
 Source: etcd server/etcdmain; docs/facts/flags.md, "Exit codes".
 """
 
-from __future__ import annotations
-
 import asyncio
 import faulthandler
 import gc

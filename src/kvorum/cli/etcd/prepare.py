@@ -3,8 +3,6 @@
 Source: etcd server/etcdmain/etcd.go; lines, order and exit codes checked against 3.5.1.
 """
 
-from __future__ import annotations
-
 import sys
 from collections.abc import MutableMapping, Sequence
 

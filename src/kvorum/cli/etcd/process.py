@@ -1,7 +1,5 @@
 """Process helpers shared by the server, the gateway and the gRPC proxy."""
 
-from __future__ import annotations
-
 import socket
 import sys
 

@@ -5,8 +5,6 @@ Flag names, defaults, log lines and exit codes are etcd's; the help texts are ou
 Source: stock etcd 3.5.1 and 3.6, run and compared.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from kvorum.cli.etcd.process import unblock_stderr

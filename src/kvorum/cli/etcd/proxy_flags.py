@@ -1,7 +1,5 @@
 """The flags of `etcd grpc-proxy start`, with the names and defaults of 3.6 (a superset of 3.5)."""
 
-from __future__ import annotations
-
 from typing import Any, Final
 
 from kvorum.cli.etcd.gateway import DEFAULT_ENDPOINTS, DEFAULT_LISTEN

@@ -6,8 +6,6 @@ environment, and `kvorum upgrade run --local` reads both from /proc to restart a
 Source: proc_pid_stat(5), proc_pid_cmdline(5).
 """
 
-from __future__ import annotations
-
 import os
 from collections.abc import Sequence
 from contextlib import suppress

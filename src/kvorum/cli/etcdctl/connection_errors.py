@@ -3,8 +3,6 @@
 Source: what stock etcdctl 3.5.1 prints.
 """
 
-from __future__ import annotations
-
 from kvorum.client import ConnectDeadlineError, ConnectionFailedError, parse_endpoint
 from kvorum.client.calls.dial import DIAL_TIMED_OUT
 from kvorum.client.calls.status import CLOSED

@@ -1,7 +1,5 @@
 """`--consistency`: linearizable or serializable reads."""
 
-from __future__ import annotations
-
 from kvorum.cli.shared.exits import CommandError, Exit
 
 CONSISTENCIES = ("l", "s")

@@ -1,7 +1,5 @@
 """The entry point of etcdctl."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import Sequence
 

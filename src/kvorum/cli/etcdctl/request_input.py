@@ -1,7 +1,5 @@
 """The standard input of `put` and `txn`, with a limit so that an endless one ends in an error."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 from kvorum.cli.shared.exits import CommandError, Exit

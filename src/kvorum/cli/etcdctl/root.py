@@ -1,7 +1,5 @@
 """The command tree and global flags of etcdctl."""
 
-from __future__ import annotations
-
 from kvorum.cli.shared.cobra import Group, flag
 from kvorum.cli.shared.pflag import BOOL, DURATION, INT64, PATH, STRING, STRINGS
 from kvorum.golang.text import NS_PER_S

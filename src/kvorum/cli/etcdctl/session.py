@@ -1,7 +1,5 @@
 """Runs a command with a connected client, and maps client errors to exit codes."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import os

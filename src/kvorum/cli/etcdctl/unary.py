@@ -4,8 +4,6 @@ The first attempt is made on a blocking connection. The client library gets ever
 module does not cover, and continues after a failed attempt as if it had made it.
 """
 
-from __future__ import annotations
-
 import _socket as socket  # see `blocking`
 import _thread
 import os

@@ -5,8 +5,6 @@ Importing protobuf takes as long as three runs of stock etcdctl.
 Source: kvorum/proto/rpc.proto, kv.proto; the protobuf encoding specification.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 
 from kvorum.static import Any

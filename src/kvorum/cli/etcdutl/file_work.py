@@ -1,7 +1,5 @@
 """Progress, logging and error handling for operations on data files."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress

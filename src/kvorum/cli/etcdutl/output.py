@@ -3,8 +3,6 @@
 Source: what etcdutl 3.5.1 and 3.6 print; docs/facts/commands.md, "Output formats" and "etcdutl".
 """
 
-from __future__ import annotations
-
 import json
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass

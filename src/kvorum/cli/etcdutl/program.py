@@ -1,7 +1,5 @@
 """The entry point of etcdutl."""
 
-from __future__ import annotations
-
 import sys
 from collections.abc import Sequence
 

@@ -1,7 +1,5 @@
 """The output of `kvorum backup --list` and `--verify`. `restore` accepts each value as printed."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 from kvorum.cli.kvorum.table import format_table

@@ -3,8 +3,6 @@
 Source: kubernetes.io, "Operating etcd clusters for Kubernetes", "Restoring an etcd cluster".
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import contextmanager
 from typing import Final

@@ -1,7 +1,5 @@
 """Runs a command on a node whose member is a static Pod, and takes the connection from there."""
 
-from __future__ import annotations
-
 import os
 import re
 import shlex

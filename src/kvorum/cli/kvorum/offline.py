@@ -1,7 +1,5 @@
 """Error and signal handling for the `kvorum` commands that need no running cluster."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import contextmanager
 

@@ -1,7 +1,5 @@
 """The entry point of `kvorum`."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from kvorum.cli.kvorum.root import ROOT

@@ -1,7 +1,5 @@
 """The command tree of `kvorum`."""
 
-from __future__ import annotations
-
 import sys
 
 from kvorum.cli.shared.cobra import VERSION_FLAG, Group

@@ -7,8 +7,6 @@
 It has its own thread, so it responds even while the service is busy.
 """
 
-from __future__ import annotations
-
 import json
 from collections.abc import Iterator
 from contextlib import contextmanager

@@ -1,7 +1,5 @@
 """Plain-text tables with a header row."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Sequence
 
 from kvorum.cli.shared.stdio import escape

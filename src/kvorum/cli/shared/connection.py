@@ -1,7 +1,5 @@
 """Builds a client from the connection flags: TLS, SRV discovery and credentials."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 from kvorum.cli.shared.exits import CommandError, Exit, bad_args

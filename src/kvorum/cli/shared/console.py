@@ -7,8 +7,6 @@ Unlike stock etcd's, `caller` is a location in Kvorum's source, and there is no 
 Source: the output of stock etcdutl 3.5.1 (uber-go/zap's console encoder with RFC 3339 times).
 """
 
-from __future__ import annotations
-
 import json
 from collections.abc import Callable
 from datetime import datetime

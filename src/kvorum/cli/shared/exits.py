@@ -3,8 +3,6 @@
 Source: docs/facts/commands.md, "Exit codes".
 """
 
-from __future__ import annotations
-
 from enum import IntEnum
 
 

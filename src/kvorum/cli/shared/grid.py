@@ -7,8 +7,6 @@ Source: olekukonko/tablewriter 0.0.5 (SetAlignment(ALIGN_RIGHT)), as in stock et
 the output of stock etcdctl 3.7.
 """
 
-from __future__ import annotations
-
 import unicodedata
 from collections.abc import Sequence
 from itertools import zip_longest

@@ -1,7 +1,5 @@
 """Help output: a command's usage, description, subcommands and flags."""
 
-from __future__ import annotations
-
 import shutil
 import textwrap
 from collections.abc import Iterator, Sequence

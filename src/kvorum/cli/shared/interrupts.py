@@ -4,8 +4,6 @@ cleanup_on_signal  for synchronous work: unwind the stack, then die of the signa
 interrupt_event    for work on an event loop that stops gracefully
 """
 
-from __future__ import annotations
-
 import signal
 import sys
 from collections.abc import AsyncIterator, Coroutine, Iterator

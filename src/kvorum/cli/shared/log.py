@@ -6,8 +6,6 @@ Scripts parse these lines, so they match stock etcd's exactly, including the Go 
 Source: uber-go/zap's JSON encoder, as in stock etcdctl 3.5.1.
 """
 
-from __future__ import annotations
-
 import json
 from datetime import UTC, datetime
 from enum import Enum

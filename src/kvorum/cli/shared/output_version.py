@@ -4,8 +4,6 @@ Each adds columns and fields, some between existing ones. Scripts are written fo
 version, so the server decides. docs/etcdctl.md lists the differences.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 from kvorum.errors import ConfigError

@@ -3,8 +3,6 @@
 Surrounding whitespace is stripped, as in stock etcdctl: a pipe may add a newline.
 """
 
-from __future__ import annotations
-
 import os
 import signal
 

@@ -6,8 +6,6 @@
 It appears after `DELAY_S` and is erased at the end, so that only the command's output remains.
 """
 
-from __future__ import annotations
-
 import os
 import sys
 from contextlib import suppress

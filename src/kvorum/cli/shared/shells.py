@@ -4,8 +4,6 @@ Each passes the line up to the cursor to the program, invoked as it was typed, a
 candidates that it prints. `kvorum.cli.shared.completion` describes the protocol.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 BASH: Final = r"""# Completion of PROGRAM for bash. Load it with: source <(PROGRAM completion bash)

@@ -8,8 +8,6 @@ So an idle client dials nothing, and needs no task or timer. A request waits for
 endpoint is ready, and then takes the first that answers.
 """
 
-from __future__ import annotations
-
 import asyncio
 from contextlib import suppress
 from math import inf

@@ -5,8 +5,6 @@ first attempt: `Transport.unary` takes over any failure, so retries have one imp
 failed dial is not reported either, since the transport dials again and gives the verdict.
 """
 
-from __future__ import annotations
-
 import _socket as socket  # `socket` takes 5 ms to import, and adds nothing to a non-blocking one
 import select
 import sys

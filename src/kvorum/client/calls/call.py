@@ -1,7 +1,5 @@
 """The base class of the client's services, which applies the default timeout."""
 
-from __future__ import annotations
-
 from enum import Enum
 from typing import Final, Literal
 

@@ -6,8 +6,6 @@ reader keeps up, so a call buffers at most one message and one and a half window
 Source: gRPC over HTTP/2; texts: grpc-go.
 """
 
-from __future__ import annotations
-
 from kvorum.client.calls.status import read_head, wire_error
 from kvorum.client.errors import (
     ClientClosedError,

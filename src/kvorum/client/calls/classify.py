@@ -15,8 +15,6 @@ Keep-alives resume after every kind, until the client is closed.
 Source: etcd client/v3 retry.go, client.go and lease.go; docs/facts/client.md, "The Go client".
 """
 
-from __future__ import annotations
-
 from enum import Enum, auto
 from typing import Final
 

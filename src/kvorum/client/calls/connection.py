@@ -6,8 +6,6 @@ connection also ends with `asyncio.run`, which cancels all tasks.
 Source: gRPC "Keepalive User Guide".
 """
 
-from __future__ import annotations
-
 import asyncio
 import socket
 from collections.abc import Awaitable, Callable

@@ -1,7 +1,5 @@
 """Opens the connection to an endpoint, through `HTTPS_PROXY` and TLS."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import socket

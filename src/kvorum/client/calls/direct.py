@@ -8,8 +8,6 @@ further without waiting.
 The connection is closed when idle, because nothing would answer a member that is shutting down.
 """
 
-from __future__ import annotations
-
 import asyncio
 import threading
 import weakref

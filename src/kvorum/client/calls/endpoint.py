@@ -12,8 +12,6 @@ that always fails, with the reason in `problem`.
 Source: etcd client/v3/internal/endpoint, Interpret; Go net.SplitHostPort and net.Dial.
 """
 
-from __future__ import annotations
-
 import re
 import socket
 import string

@@ -1,7 +1,5 @@
 """One gRPC call on the event loop."""
 
-from __future__ import annotations
-
 import asyncio
 from math import inf
 from typing import TYPE_CHECKING, Final

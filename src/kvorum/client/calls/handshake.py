@@ -4,8 +4,6 @@
 certificate is still there when the server's chain is known, and a rejection discards it.
 """
 
-from __future__ import annotations
-
 import ssl
 from collections.abc import Callable, Sequence
 

@@ -1,7 +1,5 @@
 """HTTP/1.1 connections to a member's client port, for `/metrics` and other non-gRPC paths."""
 
-from __future__ import annotations
-
 import ssl
 from contextlib import suppress
 from http.client import HTTPS_PORT, HTTPConnection

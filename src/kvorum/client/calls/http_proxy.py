@@ -5,8 +5,6 @@ gRPC uses `HTTPS_PROXY` for every endpoint, with or without TLS, and speaks plai
 Source: golang.org/x/net/http/httpproxy; grpc-go, Documentation/proxy.md.
 """
 
-from __future__ import annotations
-
 import asyncio
 import socket
 from base64 import b64encode

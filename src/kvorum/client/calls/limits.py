@@ -1,7 +1,5 @@
 """Limits that `ClientOptions` shares with callers that cannot afford to import it."""
 
-from __future__ import annotations
-
 from kvorum.http2.frames import Limits
 
 SEND_BYTES_MAX = 2 * 1024 * 1024

@@ -6,8 +6,6 @@ could not share one implementation of retries and failover.
 Source: docs/facts/client.md, "Methods".
 """
 
-from __future__ import annotations
-
 from typing import Any
 
 from google.protobuf.message import Message

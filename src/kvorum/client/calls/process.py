@@ -1,7 +1,5 @@
 """Tells a process from its ancestors, whose objects it inherits by `fork`."""
 
-from __future__ import annotations
-
 import os
 
 _forks_count = 0

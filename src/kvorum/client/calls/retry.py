@@ -1,7 +1,5 @@
 """Retries, deadlines and backoff. `classify` says which errors are retried."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import Awaitable, Callable, Iterator

@@ -10,8 +10,6 @@ Uses the system's name servers (/etc/resolv.conf), or the `address:port` in the 
 Source: etcd client/pkg/srv; RFC 2782.
 """
 
-from __future__ import annotations
-
 import os
 from typing import Any, NamedTuple
 

@@ -3,8 +3,6 @@
 Source: gRPC over HTTP/2; gRPC's "HTTP to gRPC Status Code Mapping"; texts: grpc-go.
 """
 
-from __future__ import annotations
-
 import os
 from functools import lru_cache
 from math import ceil

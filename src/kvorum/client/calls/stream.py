@@ -1,7 +1,5 @@
 """A streaming RPC to a member."""
 
-from __future__ import annotations
-
 import asyncio
 from typing import TYPE_CHECKING
 

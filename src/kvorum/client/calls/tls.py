@@ -3,8 +3,6 @@
 The files must be valid when the client is created, and are read again for each connection.
 """
 
-from __future__ import annotations
-
 import os
 from collections.abc import Sequence
 from contextlib import suppress

@@ -3,8 +3,6 @@
 A short run of etcdctl loads this module, so it avoids slow imports: see docs/internals/hot-path.md.
 """
 
-from __future__ import annotations
-
 import os
 import sys
 from collections.abc import Sequence

@@ -1,7 +1,5 @@
 """RPC execution with endpoint selection, deadlines, auth tokens and retries."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable, Iterator, Sequence
 from contextlib import contextmanager

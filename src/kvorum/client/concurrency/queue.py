@@ -7,8 +7,6 @@ predecessor.
 Source: etcd client/v3/concurrency (key names, order); docs/facts/client.md, "Locks and elections".
 """
 
-from __future__ import annotations
-
 import contextlib
 import logging
 from typing import TYPE_CHECKING

@@ -1,7 +1,5 @@
 """What the console's user may do with a key or a prefix, so that the page offers no more."""
 
-from __future__ import annotations
-
 from kvorum.console.api.call import Call, Documents
 from kvorum.errors import WireError
 from kvorum.ops.connection_errors import is_denied

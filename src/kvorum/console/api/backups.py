@@ -1,7 +1,5 @@
 """The Backups view: whether the cluster is protected, and the command that restores it."""
 
-from __future__ import annotations
-
 import os
 import shlex
 from functools import partial

@@ -1,7 +1,5 @@
 """What a handler gets: the cluster, and the validated arguments of one request."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import re

@@ -1,7 +1,5 @@
 """One key in the Keys view: its value, its changes, its history and diffs."""
 
-from __future__ import annotations
-
 import asyncio
 from contextlib import suppress
 

@@ -1,7 +1,5 @@
 """The usage of prefixes at one depth, for scripts. The page uses `space`."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 from dataclasses import asdict

@@ -4,8 +4,6 @@ With `witness`, a write happens only in that history. With `attempt`, a repeat o
 has become of the first.
 """
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable, Sequence
 from contextlib import suppress
 from functools import partial

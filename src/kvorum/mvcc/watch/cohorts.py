@@ -13,8 +13,6 @@ nearest one: neighbors still share their reads, and the nearest waits for no mor
 has to read itself.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_left, insort
 from typing import TYPE_CHECKING, Final, final
 

@@ -8,8 +8,6 @@ A window ends with the revision in which a round's limits are reached. Revisions
 reading that last one, and building its responses, may take many rounds.
 """
 
-from __future__ import annotations
-
 from array import array
 from bisect import bisect_left, bisect_right
 from typing import TYPE_CHECKING, Final, final

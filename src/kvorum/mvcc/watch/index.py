@@ -6,8 +6,6 @@ Watchers with the same key, end and flags form a group. Their responses differ o
 so filters, prev_kv and concatenation run once per group.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_left, bisect_right
 from typing import TYPE_CHECKING, Final, final
 

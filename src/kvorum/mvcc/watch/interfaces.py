@@ -3,8 +3,6 @@
 The store is a `History`, and an RPC stream is a `StreamSink`.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Protocol
 

@@ -13,8 +13,6 @@ Invariants
     I3  max_end of a node is the highest end in its subtree
 """
 
-from __future__ import annotations
-
 from random import Random
 from typing import final
 

@@ -10,8 +10,6 @@ goes to each of them in turn, wherever it is in the history. So a few connection
 each other's sweeps, and many, which gain the most from sharing, lose almost nothing.
 """
 
-from __future__ import annotations
-
 from collections import OrderedDict
 from typing import TYPE_CHECKING, Final, final
 

@@ -5,8 +5,6 @@ over everybody's history (`cohorts`), and gets its events together. Every watche
 is tried here first, and joins a cohort if its range turns out to be too large or too busy.
 """
 
-from __future__ import annotations
-
 from collections import OrderedDict
 from typing import TYPE_CHECKING, final
 

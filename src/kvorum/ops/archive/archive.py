@@ -8,8 +8,6 @@ because a search usually ends in the segments, without opening a full backup.
 Every method blocks.
 """
 
-from __future__ import annotations
-
 import marshal
 from collections import defaultdict
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence

@@ -4,8 +4,6 @@ Revisions mean something only within one history. So an archive is joined to the
 nothing contradicts that, and any other must be named with `--lineage`.
 """
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator, Callable, Sequence
 from contextlib import asynccontextmanager, suppress
 from dataclasses import dataclass

@@ -4,8 +4,6 @@ The file has passed its SHA-256, and was test-restored when it was stored. So of
 structure, only what could make the walk endless is checked.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from pathlib import Path
 

@@ -4,8 +4,6 @@ Each file is checked against its SHA-256 before any of it is parsed. Nothing tha
 decompressed here is written to the disk, except into a `SealedFile`.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Generator, Iterable, Iterator
 from concurrent.futures import Future

@@ -4,8 +4,6 @@ It is a child process because the server is a higher layer than `ops`, and so th
 the backup service nor leaves memory behind in it.
 """
 
-from __future__ import annotations
-
 import os
 import subprocess
 from pathlib import Path

@@ -4,8 +4,6 @@ kubeadm rewrites the etcd Pod on each `init`, `join` and `upgrade`, and drops an
 added. The image therefore emulates the version in its tag without a flag.
 """
 
-from __future__ import annotations
-
 import re
 import shlex
 

@@ -7,8 +7,6 @@ Source: kubernetes cmd/kubeadm/app/phases/upgrade/staticpods.go. tests/kubernete
 checks the rule against kubeadm.
 """
 
-from __future__ import annotations
-
 import re
 from typing import Final
 

@@ -3,8 +3,6 @@
 Their metrics are those of stock etcd 3.5, except for `kvorum_…`. Alert names are public interface.
 """
 
-from __future__ import annotations
-
 import json
 from pathlib import Path
 from typing import Final

@@ -1,7 +1,5 @@
 """Building blocks of Kubernetes manifests: YAML output, hostPath volumes and workloads."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Sequence
 from dataclasses import dataclass

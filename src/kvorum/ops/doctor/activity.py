@@ -1,7 +1,5 @@
 """A cluster's recent activity, from the differences between probes of its members' metrics."""
 
-from __future__ import annotations
-
 import math
 from collections import deque
 from collections.abc import Mapping

@@ -1,7 +1,5 @@
 """The support bundle: findings, member status and metrics, without keys or values."""
 
-from __future__ import annotations
-
 import io
 import json
 import tarfile

@@ -1,7 +1,5 @@
 """The checks of `kvorum doctor`: pure functions from collected evidence to findings."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable, Iterator
 from datetime import UTC, datetime

@@ -1,7 +1,5 @@
 """Offline checks of a stopped member's data directory, Kvorum's or stock etcd's."""
 
-from __future__ import annotations
-
 import shutil
 from pathlib import Path
 

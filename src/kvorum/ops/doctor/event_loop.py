@@ -1,7 +1,5 @@
 """Whether the one thread that serves a Kvorum member's requests is saturated or stalls."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 from time import monotonic

@@ -1,7 +1,5 @@
 """Collects the inputs of doctor's checks from every member, with read-only requests."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable
 from contextlib import suppress

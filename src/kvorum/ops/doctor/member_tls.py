@@ -4,8 +4,6 @@ A Kvorum member reports them in its metrics. A stock member shows only its setti
 certificate that it presents.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Mapping
 from typing import Final

@@ -1,7 +1,5 @@
 """Doctor's checks of this node: its disk, and its static Pod's image against data and kubeadm."""
 
-from __future__ import annotations
-
 import asyncio
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """Whether a user's certificate opens a member's peer port, where RBAC does not apply."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Mapping
 from datetime import datetime

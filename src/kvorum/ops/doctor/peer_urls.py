@@ -8,8 +8,6 @@ The other members know best, so their metrics are read first. Besides them, no s
 another address, and a tunnel or a firewall may keep this machine from the peer port.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Iterator, Mapping
 from contextlib import suppress

@@ -3,8 +3,6 @@
 Other requests may hide a mismatch, because the client logs in again at a member that rejects it.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Mapping, Sequence
 from contextlib import suppress

@@ -1,7 +1,5 @@
 """Where two texts differ. `difflib` finds smaller differences, but takes quadratic time."""
 
-from __future__ import annotations
-
 import sys
 from collections.abc import Iterator, Sequence
 from difflib import SequenceMatcher

@@ -1,7 +1,5 @@
 """Puts of any number of keys, in transactions that guard each key against concurrent writes."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncGenerator, AsyncIterable, Iterable, Sequence
 from dataclasses import dataclass, replace
 from enum import Enum

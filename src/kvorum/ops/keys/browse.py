@@ -1,7 +1,5 @@
 """Browsing a keyspace of any size: what a user may read, one level of the tree, and search."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncGenerator, AsyncIterator, Iterable, Sequence
 from contextlib import asynccontextmanager, suppress

@@ -4,8 +4,6 @@ Kvorum members report these themselves. If the cluster has a stock etcd member, 
 instead, which sees only writes and not their clients.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections import defaultdict
 from collections.abc import Iterable, Sequence

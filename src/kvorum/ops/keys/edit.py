@@ -4,8 +4,6 @@ Each returns the new revision, or raises RefusedError and changes nothing. A res
 revisions, so a `mod_revision` does not identify a value; a digest, if one is given, does.
 """
 
-from __future__ import annotations
-
 from collections.abc import AsyncGenerator, Sequence
 from contextlib import aclosing
 from hashlib import sha256

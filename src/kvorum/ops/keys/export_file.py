@@ -8,8 +8,6 @@
 It has no revision and no time, so that it changes only with the keys.
 """
 
-from __future__ import annotations
-
 import json
 from base64 import b64decode, b64encode
 from typing import Final

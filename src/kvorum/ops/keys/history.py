@@ -1,7 +1,5 @@
 """The list of a key's versions that `kvorum keys history` and the console show."""
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Mapping
 from contextlib import aclosing

@@ -1,7 +1,5 @@
 """The history of keys: what the cluster still has, and behind its compaction an archive's."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncGenerator, Callable, Mapping
 from contextlib import aclosing

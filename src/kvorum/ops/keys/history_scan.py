@@ -6,8 +6,6 @@ deleted prefix at once. Instead, the history is a sum, which needs no memory for
     the keys at the oldest revision + the later puts - the keys at the newest revision
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from contextlib import aclosing
 

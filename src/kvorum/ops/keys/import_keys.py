@@ -1,7 +1,5 @@
 """Gives keys the values of an export, in batches. It only puts."""
 
-from __future__ import annotations
-
 from asyncio import Event
 from collections.abc import AsyncGenerator, Mapping, Sequence
 from contextlib import suppress

@@ -3,8 +3,6 @@
 Source: docs/facts/kubernetes.md, "Keys", "Values" and "Deletion".
 """
 
-from __future__ import annotations
-
 import base64
 import copy
 import re

@@ -7,8 +7,6 @@ for each resource. A live value of that resource is the evidence that etcd holds
 Source: docs/facts/kubernetes.md, "Values".
 """
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterable
 from contextlib import aclosing
 from typing import Final

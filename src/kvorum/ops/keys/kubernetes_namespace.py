@@ -5,8 +5,6 @@ Their last values would not do: those are terminating, and include what was dele
 Source: docs/facts/kubernetes.md, "Deletion".
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass
 from typing import Any, Final

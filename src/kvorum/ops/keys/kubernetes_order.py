@@ -11,8 +11,6 @@ a ReplicaSet of the same name, and a new namespace would get another default Ser
 Source: docs/facts/kubernetes.md, "Deletion".
 """
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Collection, Iterable, Mapping, Sequence
 from graphlib import CycleError, TopologicalSorter

@@ -11,8 +11,6 @@ deleted with it. So:
 Source: docs/facts/kubernetes.md, "Deletion".
 """
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Iterable
 from contextlib import aclosing

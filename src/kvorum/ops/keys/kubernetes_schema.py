@@ -8,8 +8,6 @@ a zero although nobody has set it.
 Source: docs/facts/kubernetes.md, "Values".
 """
 
-from __future__ import annotations
-
 import base64
 import json
 from collections.abc import Callable

@@ -6,8 +6,6 @@ cluster IP again within seconds, but would give a node port to the next Service 
 Source: docs/facts/kubernetes.md, "Services".
 """
 
-from __future__ import annotations
-
 import base64
 from collections.abc import Iterable, Sequence
 from typing import Any, Final

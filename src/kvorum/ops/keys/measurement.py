@@ -1,7 +1,5 @@
 """Scans of space usage that can be interrupted and continued, and the most recent of them."""
 
-from __future__ import annotations
-
 import asyncio
 from contextlib import aclosing, suppress
 

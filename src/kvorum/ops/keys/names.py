@@ -1,7 +1,5 @@
 """Keys as text, in a form that can be parsed back."""
 
-from __future__ import annotations
-
 import os
 
 from kvorum.errors import ConfigError

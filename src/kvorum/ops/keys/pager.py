@@ -9,8 +9,6 @@ Windows only decide the cost. They adjoin and cover the range, so a wrong guess 
 Source: server/storage/mvcc/index.go of 3.6, `Revisions`.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_left, bisect_right
 from collections import deque
 from collections.abc import AsyncGenerator, Awaitable, Callable

@@ -1,7 +1,5 @@
 """Streaming reads of the MVCC history: paginated ranges, events between revisions, and diffs."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncGenerator, Mapping
 from contextlib import suppress

@@ -7,8 +7,6 @@ reads them in small steps.
 Source: server/storage/mvcc/watchable_store.go of 3.6, `syncWatchers`.
 """
 
-from __future__ import annotations
-
 import asyncio
 from contextlib import suppress
 from typing import Final

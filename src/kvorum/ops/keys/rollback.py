@@ -4,8 +4,6 @@ The changes are planned first. One transaction then applies all of them, or none
 was written meanwhile. It creates a new revision like any other, so it can be rolled back too.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from contextlib import aclosing
 from dataclasses import dataclass

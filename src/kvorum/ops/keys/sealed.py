@@ -4,8 +4,6 @@ The file has no name, and is encrypted with a key that exists only in this proce
 reads at any offset. The file is only appended to, so no part of the key stream is used twice.
 """
 
-from __future__ import annotations
-
 import os
 from collections.abc import Iterator
 from contextlib import suppress

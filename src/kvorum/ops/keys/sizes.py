@@ -4,8 +4,6 @@ The prefixes of `/registry/pods/default/a` are `/registry/`, `/registry/pods/` a
 without a separator has none.
 """
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterable, Callable, Iterable
 from dataclasses import dataclass, field
 

@@ -4,8 +4,6 @@ Any read delays a write that arrives meanwhile, and on stock etcd its garbage tr
 that delay more. So the writes' p99 only holds if scans run a small share of the time.
 """
 
-from __future__ import annotations
-
 from math import inf
 
 from kvorum.ops.keys.pager import PAGE_KEYS

@@ -5,8 +5,6 @@ it may have been written again. Such a search is refused, and names the point to
 The one exception is the gap after a snapshot file or a lineage that the user has named.
 """
 
-from __future__ import annotations
-
 from collections.abc import AsyncGenerator, Callable, Iterable
 from contextlib import aclosing
 from typing import TYPE_CHECKING, Final

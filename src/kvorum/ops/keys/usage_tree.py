@@ -4,8 +4,6 @@ A tree that grows too large drops its lightest prefixes. They still count toward
 the figures of every prefix that remains are exact.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from dataclasses import dataclass, field
 from heapq import heappush, heappushpop

@@ -6,8 +6,6 @@ need a real fork, which is unsafe in a process with threads.
 Source: PR_SET_PDEATHSIG(2const).
 """
 
-from __future__ import annotations
-
 import ctypes
 import json
 import os

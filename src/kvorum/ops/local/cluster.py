@@ -12,8 +12,6 @@ The cluster's directory holds everything needed to reopen it later, or from anot
     <dir>/m1, m1.log, m1.pid, …
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import json

@@ -1,7 +1,5 @@
 """One member of a local cluster: its process, data directory and server log."""
 
-from __future__ import annotations
-
 import os
 import signal
 import subprocess

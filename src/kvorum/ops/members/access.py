@@ -4,8 +4,6 @@ A member shows only its command line, and not what variables or a configuration 
 whether it requires a certificate is probed. A CRL or an allowed name cannot be probed.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import suppress

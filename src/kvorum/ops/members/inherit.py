@@ -1,7 +1,5 @@
 """The program and the flags of a new member, from the running members' command lines."""
 
-from __future__ import annotations
-
 import re
 import sysconfig
 from collections.abc import Collection, Iterable, Sequence

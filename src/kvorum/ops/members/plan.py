@@ -11,8 +11,6 @@ towards every majority; a running one stays until its replacement votes. A new m
 learner, which does not vote until it has the data.
 """
 
-from __future__ import annotations
-
 import shlex
 from collections.abc import Sequence
 from dataclasses import dataclass

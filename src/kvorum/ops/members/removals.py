@@ -4,8 +4,6 @@ A cluster does not report its former members. Without this record, a repeated co
 distinguish a member that it has already removed from a mistyped name.
 """
 
-from __future__ import annotations
-
 import json
 from contextlib import suppress
 from pathlib import Path

@@ -5,8 +5,6 @@ CORRUPT again, because all new members have the same data. So that alarm is drop
 about another member than the one whose data this is.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator, Set
 from typing import Final
 

@@ -8,8 +8,6 @@ the results have the same keys, leases, users and roles.
 If the chosen WAL does not reach back far enough, only keys can be compared, as they have revisions.
 """
 
-from __future__ import annotations
-
 import shutil
 from collections.abc import Iterator, Sequence
 from itertools import chain, takewhile

@@ -1,7 +1,5 @@
 """Finds damage in the databases of stopped members, and rescues one if the operator asks."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from contextlib import suppress
 from pathlib import Path

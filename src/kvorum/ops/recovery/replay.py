@@ -1,7 +1,5 @@
 """Replay: applies Raft entries to a survivor's database, with a temporary member."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from pathlib import Path
 

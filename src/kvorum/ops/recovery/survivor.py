@@ -1,7 +1,5 @@
 """The data directories that survive a cluster: reads them, and ranks them. Nothing here writes."""
 
-from __future__ import annotations
-
 import shlex
 from collections.abc import Sequence
 from contextlib import suppress

@@ -1,7 +1,5 @@
 """Whether a local member of 0.8.0 or older has the disk space to convert its database to bbolt."""
 
-from __future__ import annotations
-
 import shutil
 from collections.abc import Iterator
 from contextlib import suppress

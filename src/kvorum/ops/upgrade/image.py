@@ -4,8 +4,6 @@ The kubelet stops the old Pod before it pulls the new one's image, so a wrong na
 member down. Like kubeadm, a run therefore pulls first.
 """
 
-from __future__ import annotations
-
 import json
 import platform
 import re

@@ -7,8 +7,6 @@ etcd on Kvorum's data. Nothing here is journaled: each run compares the two agai
 Source: kubernetes.io, "kubeadm Configuration (v1beta4)" and "Reconfiguring a kubeadm cluster".
 """
 
-from __future__ import annotations
-
 import asyncio
 import json
 import os

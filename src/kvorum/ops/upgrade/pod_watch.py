@@ -10,8 +10,6 @@ pull the image. So a Pod that is never created, for a missing volume say, is lef
 Source: the log of kubelet 1.34; kubeadm's `timeouts.upgradeManifests`.
 """
 
-from __future__ import annotations
-
 from typing import Any, Final
 
 from kvorum.ops.errors import OperationError

@@ -7,8 +7,6 @@ the process may be an impostor.
 Source: proc(5).
 """
 
-from __future__ import annotations
-
 import os
 import re
 import stat

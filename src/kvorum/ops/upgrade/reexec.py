@@ -4,8 +4,6 @@ It drops privileges itself. `subprocess` would need a real fork for that, which 
 process with threads.
 """
 
-from __future__ import annotations
-
 import ctypes
 import json
 import os

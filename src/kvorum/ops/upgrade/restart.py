@@ -8,8 +8,6 @@ itself, and nobody can be asked about it while that member is down. It may also 
 rollback. So a member that stays down with the old version is started with the new one again.
 """
 
-from __future__ import annotations
-
 import asyncio
 import json
 from collections.abc import Callable

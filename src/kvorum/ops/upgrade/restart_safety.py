@@ -1,7 +1,5 @@
 """Finds what makes a restart dangerous, although the member runs well now."""
 
-from __future__ import annotations
-
 import os
 import re
 import shutil

@@ -6,8 +6,6 @@ Source: docs/crictl.md and cmd/crictl of kubernetes-sigs/cri-tools; the messages
 `Container` of the CRI, which it prints as JSON.
 """
 
-from __future__ import annotations
-
 import json
 import re
 import subprocess

@@ -7,8 +7,6 @@ flaws would let unknown ones through.
 Source: Go crypto/x509, encoding/pem; golang-jwt; tried with 3.4.23, 3.5.36, 3.6.16 and 3.7.5.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import suppress
 from pathlib import Path

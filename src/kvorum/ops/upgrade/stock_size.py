@@ -3,8 +3,6 @@
 Stock starts on Kvorum's file as it is, but fills the pages of a new one less well.
 """
 
-from __future__ import annotations
-
 from array import array
 from collections.abc import Iterator, Sequence
 from contextlib import suppress

@@ -5,8 +5,6 @@ command. A run that is killed in between therefore does not leave it stopped. Ea
 record for the journal, from which a later run rebuilds it.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import stat

@@ -1,7 +1,5 @@
 """The target of a rolling restart, and the members that do not run it yet."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 
 from kvorum.client import Client

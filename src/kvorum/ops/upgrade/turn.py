@@ -5,8 +5,6 @@ So they take turns. The turn is a lease with a fixed ID, which etcd grants only 
 it needs no key, and so leaves the keyspace and the revision as they are.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager, suppress

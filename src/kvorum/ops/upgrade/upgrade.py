@@ -1,7 +1,5 @@
 """`kvorum upgrade`: a rollout of another etcd version, with the same implementation."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass
 

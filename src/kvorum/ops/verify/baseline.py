@@ -3,8 +3,6 @@
 Members that agree with each other may all have lost their data. Only a baseline shows that.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from typing import Final

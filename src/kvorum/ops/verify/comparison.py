@@ -5,8 +5,6 @@ Equal HashKVs show that the keys are the same. But healthy members can also have
 users and roles, so those are always read.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections import Counter
 from collections.abc import Awaitable, Callable, Hashable, Mapping, Sequence

@@ -1,7 +1,5 @@
 """The replicated state that has no revision: a member's leases, users and roles."""
 
-from __future__ import annotations
-
 import asyncio
 import zlib
 from contextlib import suppress

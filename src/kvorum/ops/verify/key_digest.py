@@ -5,8 +5,6 @@ left. This digest depends on the keys alone. It has one hash per block of keys, 
 small and still shows where two members, or two states of one, differ.
 """
 
-from __future__ import annotations
-
 import math
 import zlib
 from contextlib import aclosing

@@ -1,7 +1,5 @@
 """The result of every comparison of data: same, diverged or unknown."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from dataclasses import dataclass
 from enum import Enum

@@ -1,7 +1,5 @@
 """Audit records of long transactions, which would block the event loop if formatted there."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 from typing import Final

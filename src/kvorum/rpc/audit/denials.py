@@ -4,8 +4,6 @@ The status code does not tell: locks, elections and the Maintenance service befo
 and a watch has only a cancel reason. The texts stay, apart from their prefix.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 from kvorum.errors import (

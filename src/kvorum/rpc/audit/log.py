@@ -8,8 +8,6 @@ It records all mutating calls, all calls denied for lack of permission, and snap
 every key. Read-only calls are sampled.
 """
 
-from __future__ import annotations
-
 import json
 import random
 from collections.abc import Callable, Sequence

@@ -1,7 +1,5 @@
 """Auditing of streaming calls: each watch at its creation, other calls when they finish."""
 
-from __future__ import annotations
-
 from collections import deque
 from typing import Any
 

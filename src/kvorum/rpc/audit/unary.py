@@ -3,8 +3,6 @@
 Calls over HTTP/2 are reported inline by `rpc.grpc.unary`, which is faster.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable
 from typing import Any

@@ -8,8 +8,6 @@
 Source: docs/facts/client.md, "Plain HTTP"; `/metrics` ports of 3.5.1.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Final
 

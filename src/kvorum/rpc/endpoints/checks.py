@@ -9,8 +9,6 @@
 Source: docs/facts/client.md, "Plain HTTP"; KEP-4331.
 """
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable, Iterable, Mapping
 from typing import Final
 

@@ -7,8 +7,6 @@ return 501 and the reason.
 Source: `/debug/vars` of 3.5.1, as Go's expvar writes it.
 """
 
-from __future__ import annotations
-
 import asyncio
 import io
 import json

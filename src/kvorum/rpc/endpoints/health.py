@@ -3,8 +3,6 @@
 Source: docs/facts/client.md, "Plain HTTP"; order of the checks, texts and log lines as 3.5.1.
 """
 
-from __future__ import annotations
-
 from typing import Any
 
 from kvorum.errors import WireError

@@ -5,8 +5,6 @@
 Source: responses of 3.4.23; etcd removed the endpoint in 3.5.
 """
 
-from __future__ import annotations
-
 import json
 from collections.abc import Callable, Mapping
 from typing import Any, Final

@@ -1,7 +1,5 @@
 """`/metrics`."""
 
-from __future__ import annotations
-
 import gzip
 from collections.abc import Callable, Sequence
 from typing import Final

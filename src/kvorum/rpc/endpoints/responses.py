@@ -1,7 +1,5 @@
 """Standard responses, as Go's net/http writes them."""
 
-from __future__ import annotations
-
 import json
 import posixpath
 from typing import Any, Final

@@ -3,8 +3,6 @@
 Source: Go's encoding/base64, as observed on stock etcd 3.5.1.
 """
 
-from __future__ import annotations
-
 import binascii
 import re
 from typing import Final

@@ -1,7 +1,5 @@
 """Request bodies: buffering, memory limits and parsing."""
 
-from __future__ import annotations
-
 from typing import Any, Final
 
 from kvorum.errors import Code, StatusError

@@ -6,8 +6,6 @@ loop: the JSON parser, the garbage collector and freeing the values all keep the
 Run as a module, this is the worker. It serves the socket on its standard input until that closes.
 """
 
-from __future__ import annotations
-
 import asyncio
 import pickle
 import signal

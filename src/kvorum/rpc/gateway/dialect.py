@@ -4,8 +4,6 @@ Source: docs/facts/client.md, "JSON gateway"; 3.4.23 and 3.5.1 observed, 3.6 and
 sources (grpc-gateway 2 and 1.3).
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 from kvorum.errors import Code, WireError, status_of

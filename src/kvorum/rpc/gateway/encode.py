@@ -9,8 +9,6 @@ against 2.6 µs for a put's response, 580 µs against 430 µs for a range of 100
 Source: golang/protobuf's jsonpb, as stock etcd 3.4.23 and 3.5.1 behave.
 """
 
-from __future__ import annotations
-
 import json
 from binascii import b2a_base64
 from collections.abc import Callable, Iterable, Iterator

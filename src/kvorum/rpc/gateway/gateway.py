@@ -1,7 +1,5 @@
 """Routing of JSON gateway requests."""
 
-from __future__ import annotations
-
 import posixpath
 from typing import Final
 from urllib.parse import unquote

@@ -7,8 +7,6 @@ bytes base64 or an array of numbers. In a oneof, the last field in the message's
 Source: golang/protobuf's jsonpb, as stock etcd 3.4.23 and 3.5.1 behave.
 """
 
-from __future__ import annotations
-
 import json
 import re
 from collections.abc import Callable

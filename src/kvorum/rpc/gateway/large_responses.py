@@ -3,8 +3,6 @@
 The rest stays in the response, under the limits of `rpc.grpc.large_responses`.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Iterator
 from typing import Any

@@ -4,8 +4,6 @@ Source: grpc-gateway's context annotation: `Authorization` unchanged, `Grpc-Meta
 prefix, and the permanent HTTP headers prefixed with `grpcgateway-`.
 """
 
-from __future__ import annotations
-
 import base64
 import binascii
 from typing import Final

@@ -8,8 +8,6 @@ Source: Go's protojson, as stock etcd 3.6.16 behaves. (After "proto:" Go writes 
 depending on the build.)
 """
 
-from __future__ import annotations
-
 import binascii
 import json
 import re

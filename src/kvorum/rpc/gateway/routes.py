@@ -3,8 +3,6 @@
 Source: docs/facts/client.md, "JSON gateway"; paths checked against stock 3.4.23 and 3.5.1.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from typing import Any, Final, NamedTuple
 

@@ -5,8 +5,6 @@ read either (`_is_send_paused`), and the method is paused. Reading also pauses, 
 while a large message is being decoded, and after one step until the next turn of the time budget.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections import deque
 from collections.abc import Callable, Sequence

@@ -1,7 +1,5 @@
 """Gateway requests to unary methods."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable
 from typing import TYPE_CHECKING, Any, Final

@@ -3,8 +3,6 @@
 Only brackets and strings are scanned; errors inside a value are found when it is parsed.
 """
 
-from __future__ import annotations
-
 import re
 from typing import Final
 

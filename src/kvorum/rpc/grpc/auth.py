@@ -6,8 +6,6 @@ check, because it may end while the call waits. Unary methods are cached by toke
 Source: docs/facts/client.md, "gRPC metadata" and "Users and roles".
 """
 
-from __future__ import annotations
-
 import asyncio
 import inspect
 from collections import OrderedDict, deque

@@ -7,8 +7,6 @@ client's messages, and sends through its `Call`. Neither creates a task.
 Source: gRPC over HTTP/2; error texts are those of grpc-go, the server inside stock etcd.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable, Sequence
 from typing import Any, Final, Protocol

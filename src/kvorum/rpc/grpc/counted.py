@@ -4,8 +4,6 @@ Stock etcd's gateway is a gRPC client of its own server, so its calls appear in 
 Calls over HTTP/2 update the metrics inline (`rpc.grpc.unary`), which is faster.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable, Sequence
 from typing import Any

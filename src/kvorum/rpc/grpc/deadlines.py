@@ -5,8 +5,6 @@ their own deadlines and cancel. Ours only release a call's resources and respond
 not, so expiring one sweep late is harmless.
 """
 
-from __future__ import annotations
-
 import asyncio
 from typing import Final, Protocol
 

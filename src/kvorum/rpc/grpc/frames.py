@@ -6,8 +6,6 @@ gRPC client accepts.
 Source: gRPC over HTTP/2, "Length-Prefixed-Message"; texts: observed on stock etcd 3.5.1.
 """
 
-from __future__ import annotations
-
 import zlib
 from typing import Final
 

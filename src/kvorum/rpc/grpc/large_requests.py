@@ -4,8 +4,6 @@ A message of 2 MB can hold a million operations, which the library takes 0.1 s t
 would not protect the event loop: the parser keeps the GIL.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import Any, Final
 

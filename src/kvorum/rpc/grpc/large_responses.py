@@ -7,8 +7,6 @@ response that has to keep its bytes while other reads wait for memory needs `PRO
 each. A client that waits for the member is not slow.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 from kvorum.clock import monotonic_s

@@ -6,8 +6,6 @@ after promotion, and then costs nothing.
 Source: docs/facts/client.md, "Errors"; 3.5.1 (also for the snapshot).
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any, Final
 

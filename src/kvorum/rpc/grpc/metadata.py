@@ -3,8 +3,6 @@
 Source: gRPC over HTTP/2, "Requests".
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 from kvorum.errors import Code, DeadlineError, StatusError, WireError, status_of

@@ -6,8 +6,6 @@ client's HPACK dynamic table once. `Sender.table_entries` tracks which are there
 Source: gRPC over HTTP/2, "Responses"; RFC 7541, sections 2.3.2 and 6.
 """
 
-from __future__ import annotations
-
 from functools import lru_cache
 from typing import Final
 

@@ -1,7 +1,5 @@
 """gRPC on an HTTP/2 connection: routing by path, to `rpc.grpc.unary` and `rpc.grpc.calls`."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping
 from functools import partial
 from typing import Any

@@ -5,8 +5,6 @@ Used only when tracing is enabled, so untraced calls pay nothing.
 Source: spans of otelgrpc (names, attributes, which statuses count as errors), which etcd 3.6 uses.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable
 from typing import Any, Protocol

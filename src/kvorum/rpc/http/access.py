@@ -3,8 +3,6 @@
 Source: etcd server/embed/serve.go (order of the checks); texts: stock etcd 3.5.1.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from typing import Final
 

@@ -5,8 +5,6 @@ An `HttpService` gets a request once its headers have arrived, and returns a
 later, or as a stream.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 from dataclasses import replace

@@ -8,8 +8,6 @@ the service limits the body. A client is disconnected if a non-streaming request
 Source: RFC 9112, by h11.
 """
 
-from __future__ import annotations
-
 import asyncio
 import socket
 import struct

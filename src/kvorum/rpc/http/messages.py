@@ -3,8 +3,6 @@
 The endpoints of the client port are in `rpc.endpoints`, those of the peer port in `peer.service`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable
 from dataclasses import dataclass
 from email.utils import formatdate

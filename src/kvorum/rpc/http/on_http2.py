@@ -1,7 +1,5 @@
 """Non-gRPC requests over HTTP/2."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 from typing import Final

@@ -1,7 +1,5 @@
 """Access control and routing of non-gRPC requests."""
 
-from __future__ import annotations
-
 from typing import Protocol
 
 from kvorum.http2.streams import Receiver

@@ -7,8 +7,6 @@ Source: RFC 6455, by wsproto; etcd's use of grpc-websocket-proxy (which headers 
 method, and that the response's status and headers are lost).
 """
 
-from __future__ import annotations
-
 import asyncio
 import base64
 import binascii

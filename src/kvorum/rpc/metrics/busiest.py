@@ -5,8 +5,6 @@ decreasing rate: all of the first 2,000, then half of them at random, and so on.
 a busy member is small, and memory is bounded.
 """
 
-from __future__ import annotations
-
 import random
 from collections.abc import Callable
 from typing import Final

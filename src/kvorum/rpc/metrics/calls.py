@@ -6,8 +6,6 @@ counted: a started unary call has received one message, and a successful one has
 Source: names and meaning of go-grpc-prometheus, as in stock etcd.
 """
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable, Iterable, Iterator, Mapping
 from contextlib import contextmanager
 from functools import cache

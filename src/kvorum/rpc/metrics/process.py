@@ -3,8 +3,6 @@
 etcd's dashboards query the `go_*` names; `families` describes their meaning here.
 """
 
-from __future__ import annotations
-
 import asyncio
 import gc
 import os

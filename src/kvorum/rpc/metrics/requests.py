@@ -1,7 +1,5 @@
 """Extracts keys and names from requests, never values or passwords."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from itertools import islice
 from typing import Any, Final, NamedTuple

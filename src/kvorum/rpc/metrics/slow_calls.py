@@ -11,8 +11,6 @@ Counts and sizes are -1 for non-KV methods, whose content is not logged either.
 Source: log lines of 3.5.1 at level debug.
 """
 
-from __future__ import annotations
-
 from datetime import UTC, datetime
 from typing import Any
 

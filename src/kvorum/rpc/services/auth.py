@@ -3,8 +3,6 @@
 Requests are parsed with the Raft log's message classes: names are bytes, as in stock etcd.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from typing import Any
 

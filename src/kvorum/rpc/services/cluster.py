@@ -4,8 +4,6 @@ Source: etcd server (api/v3rpc/member.go): responses hold the members after the 
 without a revision.
 """
 
-from __future__ import annotations
-
 from typing import Any
 
 from kvorum.proto.rpc_pb2 import (

@@ -1,7 +1,5 @@
 """v3electionpb.Election."""
 
-from __future__ import annotations
-
 from contextlib import aclosing
 from typing import Final
 

@@ -6,8 +6,6 @@ StopGRPCServiceOnDefrag, load balancers that watch it avoid the member while it 
 Source: gRPC's health checking protocol; observed on stock 3.5.1 (an unknown service).
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 from kvorum.errors import Code, StatusError

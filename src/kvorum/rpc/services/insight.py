@@ -1,7 +1,5 @@
 """kvorum.Insight: diagnostics beyond etcd's API. Requires the root role."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable
 from typing import Final

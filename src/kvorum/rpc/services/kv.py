@@ -1,7 +1,5 @@
 """etcdserverpb.KV."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from kvorum.logs.logger import Logger

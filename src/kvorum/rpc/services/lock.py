@@ -1,7 +1,5 @@
 """v3lockpb.Lock."""
 
-from __future__ import annotations
-
 from kvorum.proto.lock_pb2 import LockRequest, UnlockRequest
 from kvorum.rpc.grpc.routing import UnaryMethods
 from kvorum.rpc.services.unknown import with_unknown_code

@@ -1,7 +1,5 @@
 """etcdserverpb.Maintenance: status, alarms, hashes, defragmentation and snapshots."""
 
-from __future__ import annotations
-
 from typing import Protocol
 
 from kvorum.logs.logger import Logger

@@ -4,8 +4,6 @@ Reading pauses while more than `UNSENT_BYTES_MAX` are unsent, so a call buffers 
 one chunk. Other requests are served between chunks.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 from kvorum.logs.logger import Logger

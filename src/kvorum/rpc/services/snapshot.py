@@ -8,8 +8,6 @@ Source: etcd server/etcdserver/api/v3rpc, Maintenance.Snapshot; observed on stoc
 no header, `remaining_bytes` is what follows the message, the last message is the checksum.
 """
 
-from __future__ import annotations
-
 from time import monotonic
 from typing import Final
 

@@ -1,7 +1,5 @@
 """Server-streaming calls: one request, and one task that sends responses with backpressure."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable
 from typing import Any

@@ -4,8 +4,6 @@ Stock etcd runs these services on an internal client, which loses the code. Clie
 text.
 """
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable
 from typing import Any
 

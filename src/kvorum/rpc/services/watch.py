@@ -5,8 +5,6 @@ Nothing is queued here. A response is framed and passed to the HTTP/2 stream, wh
 become unsynced, and catch up from history when the client reads again.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from kvorum.errors import WireError

@@ -5,8 +5,6 @@ A socket write costs several times as much as encoding an event. A client that s
 wait here already encoded, so their watchers stay synced and no compaction can overtake them.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Sequence
 from functools import partial

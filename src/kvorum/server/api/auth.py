@@ -1,7 +1,5 @@
 """Handlers of the Auth service: users, roles and login."""
 
-from __future__ import annotations
-
 import asyncio
 from typing import Any
 

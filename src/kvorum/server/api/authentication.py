@@ -1,7 +1,5 @@
 """Authentication: identifies the caller of a request by its token or client certificate."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from functools import lru_cache
 from typing import Final

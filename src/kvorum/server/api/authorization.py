@@ -6,8 +6,6 @@ proposed. `rbac_policy` lists what each RPC requires. A request that waits is ch
 afterwards, and every check resolves the caller's token anew.
 """
 
-from __future__ import annotations
-
 import asyncio
 import inspect
 from collections.abc import Awaitable, Callable, Sequence

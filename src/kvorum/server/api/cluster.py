@@ -4,8 +4,6 @@ Source: etcd server (api/v3rpc/member, maintenance);
 docs/facts/peer.md, "Leadership" and "Reconfiguration".
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Any, Final
 

@@ -6,8 +6,6 @@ before its deadline. So a right password is cached even if its caller has gone, 
 no bcrypt. JWTs are signed in a queue of their own, or that retry would wait as long again.
 """
 
-from __future__ import annotations
-
 import asyncio
 import os
 from base64 import b64encode

@@ -1,7 +1,5 @@
 """Handlers of the Lease service. Only the leader knows the remaining TTLs."""
 
-from __future__ import annotations
-
 import contextlib
 from collections.abc import Awaitable
 from functools import partial

@@ -1,7 +1,5 @@
 """The in-process client that locks and elections run on. Its requests pass the gate too."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING
 
 from kvorum.proto.rpc_pb2 import RangeRequest

@@ -1,7 +1,5 @@
 """Handlers of the Maintenance service: status, alarms, snapshot, defragment and hashes."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 from contextlib import suppress

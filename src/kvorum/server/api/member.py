@@ -3,8 +3,6 @@
 The handlers are in the sibling modules `kv`, `leases`, `cluster`, `auth` and `maintenance`.
 """
 
-from __future__ import annotations
-
 from contextlib import suppress
 from typing import Final
 

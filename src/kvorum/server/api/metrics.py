@@ -3,8 +3,6 @@
 One collection takes about 50 µs, mostly to count the database pages in use.
 """
 
-from __future__ import annotations
-
 import sys
 from typing import Any, Final
 

@@ -1,7 +1,5 @@
 """The parts of a member that the API objects of all callers share."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from dataclasses import dataclass
 

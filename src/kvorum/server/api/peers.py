@@ -3,8 +3,6 @@
 Source: docs/facts/peer.md, "Endpoints".
 """
 
-from __future__ import annotations
-
 from kvorum.errors import NotLeaderError
 from kvorum.server.api.authentication import Authenticator
 from kvorum.server.api.member import MemberApi

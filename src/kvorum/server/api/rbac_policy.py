@@ -8,8 +8,6 @@ a malformed request is reported before a missing permission.
 Source: responses of stock 3.4.23, 3.5.36 and 3.6.16 (`tests/support/interop/auth_matrix.py`).
 """
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable, Mapping
 from functools import partial
 from typing import Any, Final, NamedTuple, Protocol

@@ -1,7 +1,5 @@
 """Runs the checks of a writing transaction that can take long, without blocking the event loop."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from contextlib import closing
 

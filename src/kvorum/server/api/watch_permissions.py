@@ -8,8 +8,6 @@ turns stale at every change of any user. A watcher is cancelled only if two roun
 because some tools change a role by revoking its permissions and granting them again.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from functools import partial
 from typing import Final, final

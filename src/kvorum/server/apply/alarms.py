@@ -8,8 +8,6 @@ Source: etcd server/etcdserver/api/v3alarm; docs/facts/client.md, "Quota and ala
 docs/facts/disk.md, "Buckets".
 """
 
-from __future__ import annotations
-
 from kvorum.proto.alarms import alarm_name
 from kvorum.proto.rpc_pb2 import CORRUPT, NONE, NOSPACE, AlarmMember
 from kvorum.storage.backend import Backend

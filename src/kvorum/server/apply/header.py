@@ -3,8 +3,6 @@
 Source: docs/facts/client.md, "Messages".
 """
 
-from __future__ import annotations
-
 from kvorum.proto.wire import CONTINUED, delimited, varint
 
 

@@ -3,8 +3,6 @@
 Source: docs/facts/peer.md, "Raft requests"; docs/facts/disk.md, "Buckets".
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 from typing import Any, Final

@@ -12,8 +12,6 @@ Source: etcd server/storage/quota.go (costs); docs/facts/client.md, "Quota and a
 3.5.1.
 """
 
-from __future__ import annotations
-
 import asyncio
 import math
 from collections.abc import Callable

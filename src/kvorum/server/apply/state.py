@@ -7,8 +7,6 @@ same applied index hold the same state; only watchers are local.
 Long work (compaction, syncing watchers) runs in steps, with requests served in between.
 """
 
-from __future__ import annotations
-
 import asyncio
 import dataclasses
 from collections.abc import Callable, Sequence

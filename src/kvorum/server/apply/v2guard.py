@@ -7,8 +7,6 @@ to send snapshots, and `kvorum migrate` does not give its directory to stock. A 
 serving: one v2 write to a stock member must not cost the cluster its quorum.
 """
 
-from __future__ import annotations
-
 from pathlib import Path
 
 from kvorum.datadir.v2data import MARKER, SKIP_CHECK_ADVICE, V2Data, check_no_marker

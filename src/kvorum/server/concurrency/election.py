@@ -6,8 +6,6 @@ Stock lets a candidate win whose lease expired while it waited. Kvorum fails tha
 with "lease not found", because its key no longer exists.
 """
 
-from __future__ import annotations
-
 from kvorum.errors import (
     LeaderMissingError,
     LeaseNotFoundError,

@@ -1,7 +1,5 @@
 """The in-process client interface of locks and elections, and helpers on top of it."""
 
-from __future__ import annotations
-
 from typing import Any, Protocol, cast
 
 from kvorum.proto.kv_pb2 import KeyValue

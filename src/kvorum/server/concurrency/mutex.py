@@ -1,7 +1,5 @@
 """The v3lock service: the owner of the oldest key under a lock's name holds the lock."""
 
-from __future__ import annotations
-
 from kvorum.proto.lock_pb2 import LockRequest, UnlockRequest
 from kvorum.proto.rpc_pb2 import DeleteRangeRequest, DeleteRangeResponse
 from kvorum.proto.wire import delimited

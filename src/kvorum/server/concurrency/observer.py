@@ -4,8 +4,6 @@ It uses one watch at a time: on the leader's key, or on the election's prefix wh
 leader. A short-lived leader may be skipped; the current one is always reported.
 """
 
-from __future__ import annotations
-
 from collections.abc import AsyncGenerator
 
 from kvorum.proto.kv_pb2 import Event, KeyValue

@@ -10,8 +10,6 @@ A key's owner may arrive before the watch has delivered its put. `_seen` is the 
 all events were delivered; keys created after it are still to come, even if they were deleted since.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections import OrderedDict
 from collections.abc import Sequence

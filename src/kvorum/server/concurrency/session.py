@@ -3,8 +3,6 @@
 Cancelling a call does not stop its proposal in flight, so that write is undone once it is applied.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager

@@ -3,8 +3,6 @@
 With `BUFFERED_MAX` responses buffered it applies backpressure, and later catches up from history.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections import deque
 from collections.abc import Sequence

@@ -3,8 +3,6 @@
 `server.api.member.MemberApi` implements them; `embed` connects the two.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
 from dataclasses import dataclass

@@ -1,7 +1,5 @@
 """Coroutines for the compiled modules, which must not define any (docs/internals/hot-path.md)."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable, Generator
 from contextlib import suppress

@@ -5,8 +5,6 @@ call sets `waiter`, and a whole batch is completed in one iteration. Other calle
 proposal, or convert it to a Future.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Generator, Sequence
 from math import inf

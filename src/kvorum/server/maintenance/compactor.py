@@ -13,8 +13,6 @@ proposes it anyway; later releases do not).
 Source: docs/facts/flags.md, "Automatic compaction"; schedule, fields and texts observed on 3.5.1.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Awaitable, Callable
 from typing import Any, Final, Protocol

@@ -12,8 +12,6 @@ compaction deletes rows, at a different time on each member. Stock reports false
 Source: etcd server/etcdserver/corrupt.go; docs/facts/peer.md, "Corruption checks".
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable
 from dataclasses import dataclass

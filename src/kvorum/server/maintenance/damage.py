@@ -5,8 +5,6 @@ damage never costs a quorum. But if there are other voters, it is not ready and 
 leadership, because its snapshots would fail. Only a clean scrub ends that state.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from contextlib import suppress
 from typing import Any, Final

@@ -1,7 +1,5 @@
 """Maintenance.Hash, computed in steps so that it does not block requests."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable
 

@@ -5,8 +5,6 @@ but the work costs disk I/O and CPU, so none starts while another member is defr
 unreachable.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 from datetime import UTC, datetime

@@ -1,7 +1,5 @@
 """Keeps an online defragmentation from filling the disk, which would stop the member."""
 
-from __future__ import annotations
-
 import shutil
 from contextlib import suppress
 from pathlib import Path

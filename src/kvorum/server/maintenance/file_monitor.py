@@ -5,8 +5,6 @@ acknowledges. Stock exits within 30 s of a deletion, when it fails to purge its 
 member stays up without Raft, so that its data can be saved.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 from typing import Final

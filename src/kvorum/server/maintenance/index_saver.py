@@ -12,8 +12,6 @@ Crash safety needs this order:
 Until step 3 the old file is valid, since the stamp also keeps the mark before.
 """
 
-from __future__ import annotations
-
 import asyncio
 import os
 import secrets

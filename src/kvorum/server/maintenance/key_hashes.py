@@ -1,7 +1,5 @@
 """HashKV, computed in steps so that it does not block requests."""
 
-from __future__ import annotations
-
 import asyncio
 from typing import NamedTuple
 

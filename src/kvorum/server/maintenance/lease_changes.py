@@ -5,8 +5,6 @@ Renewal and expiry cannot wait for a moment without one, and need not: only an e
 their lease matters.
 """
 
-from __future__ import annotations
-
 from typing import Final, NamedTuple
 
 from kvorum.errors import DecodeError

@@ -11,8 +11,6 @@ If live data fills a quota or a member is unreachable, the leader logs the reaso
 remediation, and keeps polling.
 """
 
-from __future__ import annotations
-
 import asyncio
 import math
 from collections.abc import Awaitable, Callable, Mapping

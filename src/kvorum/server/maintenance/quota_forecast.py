@@ -4,8 +4,6 @@ Compactions make the size in use a sawtooth, so the forecast compares peaks: tha
 of the samples with that of the older half.
 """
 
-from __future__ import annotations
-
 import math
 from collections import deque
 from collections.abc import Callable

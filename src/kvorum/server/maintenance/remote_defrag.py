@@ -5,8 +5,6 @@ Stock members lack this endpoint. A defragmentation can take minutes, so the lea
 end.
 """
 
-from __future__ import annotations
-
 import asyncio
 from mmap import PAGESIZE
 from typing import Final

@@ -4,8 +4,6 @@ It also gives checksums to the leaves that lack them. For that it puts one row o
 unchanged, and an ordinary commit then writes the leaf anew.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable
 from contextlib import suppress

@@ -3,8 +3,6 @@
 Source: etcd server (cluster_util, isConnected…Since); docs/facts/peer.md, "Reconfiguration".
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable
 from typing import Final
 

@@ -7,8 +7,6 @@ at once from 3.6, and after all members have moved from 3.5. The leader then dis
 Source: docs/facts/peer.md, "Downgrades".
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable, Iterable
 from typing import Any

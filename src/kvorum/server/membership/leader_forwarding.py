@@ -11,8 +11,6 @@ once any call has had a response.
 Source: etcd server (LeaseRenew, LeaseTimeToLive, PromoteMember, waitLeader).
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable
 from typing import Final, Protocol

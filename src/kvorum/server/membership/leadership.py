@@ -4,8 +4,6 @@ Source: etcd server (MoveLeader, TransferLeadership, parseProposeCtxErr); docs/f
 "Leadership".
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Collection
 from typing import Final, Protocol

@@ -1,7 +1,5 @@
 """`ClusterMembership`: wires up publishing, reconfiguration, leadership and downgrade."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 

@@ -6,8 +6,6 @@ that all members must decide alike run at apply (`Cluster.validate`).
 Source: docs/facts/peer.md, "Reconfiguration".
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Sequence
 from typing import Final, Protocol

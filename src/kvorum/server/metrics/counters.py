@@ -3,8 +3,6 @@
 The store, lessor, WAL and backend keep theirs themselves. `api.metrics` collects them all.
 """
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Callable
 from functools import partial

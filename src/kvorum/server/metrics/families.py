@@ -6,8 +6,6 @@ Names, types, labels and buckets are a contract with dashboards and alert rules.
 Source: docs/facts/client.md, "Metrics"; `/metrics` of 3.4.23 and 3.5.1.
 """
 
-from __future__ import annotations
-
 from kvorum.histogram import SECONDS, SHORT_SECONDS, doubling
 from kvorum.server.metrics.family import Family, counter, gauge, histogram
 

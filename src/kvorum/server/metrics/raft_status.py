@@ -3,8 +3,6 @@
 Source: `raft.status` of 3.5.1; state names as etcd's raft prints them.
 """
 
-from __future__ import annotations
-
 from typing import Any
 
 from kvorum.raft import RawNode

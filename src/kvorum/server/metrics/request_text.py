@@ -5,8 +5,6 @@
 Source: log lines of 3.5.1 with `--experimental-warning-apply-duration=1ns`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator
 from typing import Any
 

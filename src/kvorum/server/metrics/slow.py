@@ -7,8 +7,6 @@ r"""The slow-request log: "apply request took too long".
 Source: log lines of 3.5.1.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any
 

@@ -1,7 +1,5 @@
 """The applied index: the apply loop advances it, and linearizable reads wait for it."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from operator import length_hint
 

@@ -1,7 +1,5 @@
 """The configuration with which a member runs the Raft core."""
 
-from __future__ import annotations
-
 import random
 from functools import partial
 from typing import Final

@@ -16,8 +16,6 @@ stalled leader still commits on the disks of its followers. An only voter never 
 other member could take over.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Final
 

@@ -5,8 +5,6 @@ renewal needs no disk, only an address. A wrong one is harmless: the receiver de
 renew.
 """
 
-from __future__ import annotations
-
 
 class HeardLeader:
     """The sender of heartbeats with the highest term, until it is silent for `timeout_ticks`."""

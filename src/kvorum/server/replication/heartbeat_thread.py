@@ -24,8 +24,6 @@ sent.
 The thread also samples the loop's stack to attribute the stall, at no cost to requests.
 """
 
-from __future__ import annotations
-
 import asyncio
 import threading
 from collections.abc import Callable

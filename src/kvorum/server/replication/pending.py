@@ -4,8 +4,6 @@ They are keyed by the entry's bytes. These contain a unique request ID, and the 
 same object, so a lookup costs one hash.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 from kvorum.clock import monotonic_s

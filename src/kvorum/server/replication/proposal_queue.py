@@ -15,8 +15,6 @@ does so when its log has grown, which shows that the leader has had an iteration
 most a round trip, and no fsync, so a slow disk does not shrink the group commit.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from dataclasses import dataclass
 from typing import Final

@@ -1,7 +1,5 @@
 """Encodes requests as Raft entries and proposes them."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 from typing import Any

@@ -8,8 +8,6 @@ Clients take a linearizable read for a health check, so it also waits while this
 stalled (`disk_monitor`).
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections import deque
 from collections.abc import Callable, Coroutine

@@ -4,8 +4,6 @@ One round is in flight at a time. A read that arrives meanwhile needs a later in
 the next round.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Final, Protocol
 

@@ -8,8 +8,6 @@ not decide the leader's memory, so each transfer's hold on the log is bounded. I
 - when the log has grown by more than the database's size, since a new snapshot is then smaller.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass

@@ -15,8 +15,6 @@ thread and delay appends, which is why the backend's fsync must not happen there
 Source: docs/facts/disk.md, "WAL replay" and "Raft snapshots".
 """
 
-from __future__ import annotations
-
 from typing import Final, NamedTuple
 
 from kvorum.cluster.members import Cluster

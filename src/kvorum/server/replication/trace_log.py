@@ -1,7 +1,5 @@
 """Writes the Raft core's trace events to the server log, under the logger `raft`."""
 
-from __future__ import annotations
-
 from enum import Enum
 from typing import Any, Final
 

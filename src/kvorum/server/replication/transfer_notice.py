@@ -10,8 +10,6 @@ Safety depends on none of this. A stock follower echoes the notice and keeps for
 sides wait for a limited number of ticks.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection
 from typing import Final
 

@@ -8,8 +8,6 @@ fsync. Any fsync may be the one that stalls, and heartbeats, renewals and livene
 wait for it.
 """
 
-from __future__ import annotations
-
 import asyncio
 import threading
 from collections.abc import Awaitable, Callable, Sequence

@@ -4,8 +4,6 @@ Whoever floods it therefore delays only its own work. A brute-force attack, for 
 the logins of the attacked users.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections import OrderedDict
 from collections.abc import AsyncIterator, Callable, Hashable

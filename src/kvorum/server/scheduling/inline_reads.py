@@ -3,8 +3,6 @@
 `replication.read_index.Reads` calls it once the member's state is recent enough.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 from typing import Any, Final, Protocol

@@ -30,8 +30,6 @@ many clients, or of a Kubernetes API server, most of them list the same ranges.
 When there are too many, the connection with the most is rejected.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections import Counter, OrderedDict
 from collections.abc import Callable, Hashable

@@ -1,7 +1,5 @@
 """`LongResponse`: the result of a long read, which its receiver has to release."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Iterator
 from typing import Any, Self

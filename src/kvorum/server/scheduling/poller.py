@@ -4,8 +4,6 @@ A task that sleeps in a loop costs tens of microseconds each time that it wakes,
 waiting requests would saturate the event loop. Here each costs one call of its condition.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable
 from contextlib import suppress

@@ -1,7 +1,5 @@
 """Work on long lists that yields to the event loop between steps."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator, Generator, Hashable, Iterable
 from heapq import merge
 from itertools import islice

@@ -4,8 +4,6 @@ A response keeps its bytes while there is room, so that a fast client's list is 
 that, the responses that have waited longest keep only their row keys (`mvcc.response_body`).
 """
 
-from __future__ import annotations
-
 from collections import Counter, OrderedDict
 from collections.abc import Hashable, Sequence
 from math import inf

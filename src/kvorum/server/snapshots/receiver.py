@@ -16,8 +16,6 @@ After a crash between 2 and 3, the next start finds a snapshot newer than the da
 Source: docs/facts/peer.md, "Sending a snapshot"; docs/facts/disk.md, "Storage versions".
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Collection
 from pathlib import Path

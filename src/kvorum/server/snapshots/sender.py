@@ -10,8 +10,6 @@ to `CLIENTS_MAX`, and slow ones are disconnected. Followers do not count: each g
 a time.
 """
 
-from __future__ import annotations
-
 import asyncio
 import subprocess
 from collections.abc import Callable

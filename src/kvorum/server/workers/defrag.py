@@ -1,7 +1,5 @@
 """Worker that writes a dense copy to the given descriptor; see `kvorum.storage.online_defrag`."""
 
-from __future__ import annotations
-
 import os
 import sys
 from collections.abc import Iterator

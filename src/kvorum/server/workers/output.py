@@ -1,7 +1,5 @@
 """Buffers a worker's stdout. `asyncio.StreamReader` would copy each byte of a snapshot 3 times."""
 
-from __future__ import annotations
-
 import asyncio
 from collections import deque
 

@@ -3,8 +3,6 @@
 Its argument is a `Format`. Exit code 0 means that all of it was written.
 """
 
-from __future__ import annotations
-
 import os
 import sys
 from enum import StrEnum

@@ -3,8 +3,6 @@
 Imports are minimal, so that a worker starts in 60 ms.
 """
 
-from __future__ import annotations
-
 import select
 import sys
 from collections.abc import Callable

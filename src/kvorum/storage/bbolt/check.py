@@ -4,8 +4,6 @@ The texts are those of bbolt's own check, which `etcdutl snapshot status` prints
 corrupt meta page is no problem: a crash may leave that, which is why there are two.
 """
 
-from __future__ import annotations
-
 from struct import Struct
 from typing import Final
 

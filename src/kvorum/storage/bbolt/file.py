@@ -1,7 +1,5 @@
 """A bbolt file opened for reading."""
 
-from __future__ import annotations
-
 import errno
 import fcntl
 import os

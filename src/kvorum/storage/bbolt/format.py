@@ -21,8 +21,6 @@ bits with one. So no flipped bit, there or in the count, makes a page pass for t
 Source: docs/facts/disk.md, "bbolt files"; checked against files of 3.4.23 and 3.5.1.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass
 from mmap import mmap

@@ -5,8 +5,6 @@ F is durable, and none of those commits is read. So a long reader holds only the
 commit, and not those that are written and dropped beside it.
 """
 
-from __future__ import annotations
-
 from array import array
 from collections.abc import Collection
 from typing import Final

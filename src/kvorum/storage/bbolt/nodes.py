@@ -4,8 +4,6 @@ A committed branch never changes. A commit copies the path to each leaf that it 
 of an earlier root needs no lock.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_right
 from collections.abc import Callable, Generator, Iterator
 from typing import Final, final

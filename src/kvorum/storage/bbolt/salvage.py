@@ -1,7 +1,5 @@
 """Reads the sound rows of a damaged bbolt file, and says where others are missing."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import suppress
 from dataclasses import dataclass

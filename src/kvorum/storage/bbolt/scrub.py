@@ -1,7 +1,5 @@
 """One step of a scrub: it reads pages of a tree from the file again, and checks all of them."""
 
-from __future__ import annotations
-
 from bisect import bisect_right
 from collections.abc import Iterator
 from dataclasses import dataclass, field

@@ -1,7 +1,5 @@
 """Traverses a bucket's B+tree. A page that is reached twice means corruption."""
 
-from __future__ import annotations
-
 from array import array
 from bisect import bisect_left, bisect_right
 from collections.abc import Iterator

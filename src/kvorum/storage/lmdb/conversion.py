@@ -10,8 +10,6 @@ LMDB's table `kvorum.marks` has no place in bbolt. Its rows are the invalidated 
 of saved key indexes. The marks become the stamp, so that `db.keys` stays valid.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from contextlib import ExitStack
 from itertools import chain

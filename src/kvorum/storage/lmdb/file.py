@@ -8,8 +8,6 @@ bbolt. Such a row is in a table of its own, under its bucket's number and a hash
 key's length (4 bytes), the key and the real value.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_left, bisect_right
 from collections.abc import Iterator
 from itertools import chain

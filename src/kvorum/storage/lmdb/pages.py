@@ -21,8 +21,6 @@ Source: LMDB 0.9 mdb.c (MDB_page, MDB_node, MDB_db, MDB_meta), 64-bit little-end
 format 3 from files of py-lmdb 3.0.
 """
 
-from __future__ import annotations
-
 import mmap
 import os
 from collections.abc import Iterator

@@ -19,8 +19,6 @@ is between them.
 Source: LMDB 0.9 mdb.c (me_nodemax, OVPAGES, mdb_dbi_open).
 """
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import Final
 

@@ -1,7 +1,5 @@
 """The record of a backup."""
 
-from __future__ import annotations
-
 from kvorum.ops.backup.catalog.layout import Backup
 
 BACKUP = Backup(

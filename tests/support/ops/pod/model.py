@@ -5,8 +5,6 @@ on facts that have become stale, and can be killed between any two effects. Raft
 contract: a change takes effect at once if a majority of the voters run and can reach each other.
 """
 
-from __future__ import annotations
-
 import itertools
 import random
 import types

@@ -1,7 +1,5 @@
 """Runs inputs against a reader and judges what comes out."""
 
-from __future__ import annotations
-
 import re
 import resource
 import signal

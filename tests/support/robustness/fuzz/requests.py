@@ -6,8 +6,6 @@ behind the framing; or it is all bytes of a connection. A bug is: the member end
 does not answer others any more, grows, or tells a secret.
 """
 
-from __future__ import annotations
-
 import atexit
 import json
 import re

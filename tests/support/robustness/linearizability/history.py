@@ -1,7 +1,5 @@
 """What clients asked, and what they were told."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from enum import Enum
 from math import inf

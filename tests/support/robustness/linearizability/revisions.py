@@ -9,8 +9,6 @@ there is nothing to search for. What is left to check:
     4. the order keeps to the clock: what began when something had ended comes after it
 """
 
-from __future__ import annotations
-
 from bisect import bisect_right
 from collections import defaultdict
 

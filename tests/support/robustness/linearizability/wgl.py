@@ -6,8 +6,6 @@ Source: G. Lowe, Testing for linearizability (2017), section 4 (just-in-time lin
 used; the cache of configurations is).
 """
 
-from __future__ import annotations
-
 from collections import defaultdict
 
 from tests.support.robustness.linearizability.history import Kind, Operation

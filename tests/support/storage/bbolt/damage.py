@@ -1,7 +1,5 @@
 """What a faulty disk does to a database file."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import Callable, Iterator
 from pathlib import Path

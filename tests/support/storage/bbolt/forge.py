@@ -1,7 +1,5 @@
 """Builds bbolt files, and corrupts them in ways that their checksums do not detect."""
 
-from __future__ import annotations
-
 import struct
 from collections.abc import Mapping, Sequence
 from dataclasses import replace

@@ -1,7 +1,5 @@
 """Random batches for the engine, the dict that they must lead to, and the rules of a sound file."""
 
-from __future__ import annotations
-
 import os
 from contextlib import closing
 from itertools import chain

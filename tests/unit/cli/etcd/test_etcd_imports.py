@@ -1,7 +1,5 @@
 """A default start imports no optional module, since imports dominate its time."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

@@ -1,7 +1,5 @@
 """The command line and the environment: texts, streams and exit codes are those of stock 3.5.1."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

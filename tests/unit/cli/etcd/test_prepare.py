@@ -1,7 +1,5 @@
 """The output and the log of a start, before the member exists."""
 
-from __future__ import annotations
-
 import json
 
 import pytest

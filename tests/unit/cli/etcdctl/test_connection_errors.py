@@ -1,7 +1,5 @@
 """Connection errors in grpc-go's frame. tests/unit/client/calls/test_dial.py provokes real ones."""
 
-from __future__ import annotations
-
 from kvorum.cli.etcdctl.connection_errors import describe_attempt, describe_connection
 from kvorum.client import ConnectDeadlineError, ConnectionFailedError, DeadlineExceededError
 from kvorum.client.calls.status import CLOSED

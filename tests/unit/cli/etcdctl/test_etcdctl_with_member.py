@@ -1,7 +1,5 @@
 """Flags and forms of etcdctl that need a member, one of ours."""
 
-from __future__ import annotations
-
 import os
 import pty
 import signal

@@ -1,7 +1,5 @@
 """Commands and metrics that follow the emulated version, against Kvorum's own member."""
 
-from __future__ import annotations
-
 import json
 import subprocess
 import sys
@@ -77,7 +75,7 @@ def test_no_module_is_loaded_before_ctrl_c_is_handled() -> None:
     )
     words = [sys.executable, "-c", program]
     loaded = subprocess.check_output(words, env=server_environment(), text=True).split()
-    assert set(loaded) <= {"__future__", "kvorum", "kvorum.cli"}
+    assert set(loaded) <= {"kvorum", "kvorum.cli"}
 
 
 def test_status_fields_have_the_raft_term_once(server: Server) -> None:

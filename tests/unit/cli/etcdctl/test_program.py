@@ -1,7 +1,5 @@
 """etcdctl as a process, without any server."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys

@@ -1,7 +1,5 @@
 """The commonest commands ask without the client library, which continues after a failure."""
 
-from __future__ import annotations
-
 import random
 import socket
 import sys

@@ -1,7 +1,5 @@
 """Runs etcdutl in the test's process, which saves the startup time."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys

@@ -1,7 +1,5 @@
 """The commands on files of our own making. (Against stock: tests/interop/test_etcdutl_equal.py.)"""
 
-from __future__ import annotations
-
 import fcntl
 import json
 import signal

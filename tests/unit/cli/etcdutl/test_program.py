@@ -1,7 +1,5 @@
 """etcdutl as a program: help, version, flags, and what it costs to start."""
 
-from __future__ import annotations
-
 import pytest
 
 from kvorum.proto.versions import DEFAULT_SERVER_VERSION

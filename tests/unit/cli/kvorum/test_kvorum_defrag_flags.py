@@ -1,7 +1,5 @@
 """`kvorum defrag` takes the empty flags that a template for etcd-defrag renders."""
 
-from __future__ import annotations
-
 from tests.support.programs import run_python
 from tests.support.servers import start_server
 

@@ -1,7 +1,5 @@
 """The field names of what `kvorum` prints and stores."""
 
-from __future__ import annotations
-
 import json
 import socket
 from datetime import UTC, datetime

@@ -1,7 +1,5 @@
 """Flag values from a shell, and keys, values and names from a cluster, may be anything."""
 
-from __future__ import annotations
-
 import json
 import random
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """The help of `kvorum` and of its commands."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator
 

@@ -1,7 +1,5 @@
 """Which command a line names."""
 
-from __future__ import annotations
-
 import pytest
 
 from kvorum.cli.etcdctl.root import ROOT

@@ -1,7 +1,5 @@
 """Shell completion: the candidates and the scripts."""
 
-from __future__ import annotations
-
 import os
 import pty
 import shutil

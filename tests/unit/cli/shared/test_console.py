@@ -1,7 +1,5 @@
 """Log lines of the tools, in the form that stock's have."""
 
-from __future__ import annotations
-
 from datetime import UTC, datetime, timedelta, timezone
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """Grids were taken from stock etcdctl 3.5.1."""
 
-from __future__ import annotations
-
 from kvorum.cli.shared.grid import render, width, wrap
 
 

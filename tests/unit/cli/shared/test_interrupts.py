@@ -1,7 +1,5 @@
 """Ctrl-C ends a command by the signal, however early it comes, and says nothing."""
 
-from __future__ import annotations
-
 import signal
 import subprocess
 import sys

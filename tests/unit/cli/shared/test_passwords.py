@@ -1,7 +1,5 @@
 """Passwords that are typed on a terminal."""
 
-from __future__ import annotations
-
 import os
 import pty
 import select

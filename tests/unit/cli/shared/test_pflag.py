@@ -1,7 +1,5 @@
 """Flags in all their forms; error texts are pflag's."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

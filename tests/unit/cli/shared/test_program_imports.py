@@ -1,7 +1,5 @@
 """Commands import only what they need, since imports dominate a short run."""
 
-from __future__ import annotations
-
 import pytest
 
 from tests.support.programs import run_python

@@ -1,7 +1,5 @@
 """Arguments, variables and paths keep their bytes under any locale, also on the way to a child."""
 
-from __future__ import annotations
-
 import hashlib
 import json
 import os

@@ -1,7 +1,5 @@
 """The progress bar is for people at a terminal, and for nobody else."""
 
-from __future__ import annotations
-
 import os
 import pty
 import sys

@@ -1,7 +1,5 @@
 """Commands wait on a pipe that has O_NONBLOCK, and leave that flag to its other users."""
 
-from __future__ import annotations
-
 import fcntl
 import os
 import subprocess

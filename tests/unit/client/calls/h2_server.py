@@ -1,7 +1,5 @@
 """A gRPC echo server on the `h2` library, which checks the client's HTTP/2 independently."""
 
-from __future__ import annotations
-
 import asyncio
 import random
 from collections.abc import AsyncIterator, Callable

@@ -3,8 +3,6 @@
 The dial timeouts are an hour, so a request that waited for a dial would never end.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator, Awaitable
 from contextlib import asynccontextmanager, suppress

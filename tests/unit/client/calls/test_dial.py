@@ -1,7 +1,5 @@
 """Reaching a member: addresses, `HTTPS_PROXY`, and the certificates that Go accepts."""
 
-from __future__ import annotations
-
 import asyncio
 import socket
 import ssl

@@ -1,7 +1,5 @@
 """Which servers each kind of client accepts, and that the others never see its certificate."""
 
-from __future__ import annotations
-
 import asyncio
 import socket
 import threading

@@ -1,7 +1,5 @@
 """The error of a request whose attempts all failed."""
 
-from __future__ import annotations
-
 import pytest
 
 from kvorum.client import ClientOptions, ConnectDeadlineError, ConnectionFailedError

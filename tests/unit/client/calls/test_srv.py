@@ -1,7 +1,5 @@
 """Records of a real name server on this machine."""
 
-from __future__ import annotations
-
 import pytest
 
 from kvorum.client.calls.srv import (

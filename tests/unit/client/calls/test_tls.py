@@ -1,7 +1,5 @@
 """Reloading of a client's TLS files."""
 
-from __future__ import annotations
-
 import random
 import shutil
 import ssl

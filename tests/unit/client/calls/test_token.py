@@ -1,7 +1,5 @@
 """Users: the token is fetched once, sent with every call, and fetched again when it is refused."""
 
-from __future__ import annotations
-
 import asyncio
 import traceback
 from collections.abc import AsyncIterator

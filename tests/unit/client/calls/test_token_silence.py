@@ -1,7 +1,5 @@
 """After a restore, stock etcd neither accepts nor rejects an earlier simple token."""
 
-from __future__ import annotations
-
 import asyncio
 from contextlib import suppress
 from unittest.mock import AsyncMock

@@ -1,7 +1,5 @@
 """The client's HTTP/2 and gRPC, against the `h2` library and against malformed frames."""
 
-from __future__ import annotations
-
 import asyncio
 import gc
 import random

@@ -1,7 +1,5 @@
 """Retries and failover between endpoints."""
 
-from __future__ import annotations
-
 import asyncio
 import socket
 from collections.abc import AsyncIterator

@@ -1,7 +1,5 @@
 """Sessions, locks and elections against a real member."""
 
-from __future__ import annotations
-
 import asyncio
 from contextlib import aclosing
 

@@ -1,7 +1,5 @@
 """A lock or a leadership that ends before its release is reported."""
 
-from __future__ import annotations
-
 import pytest
 
 from kvorum.client import Client, DeadlineExceededError, LockLostError

@@ -1,7 +1,5 @@
 """Locks and elections have one holder, whatever happens to tasks, requests and leases."""
 
-from __future__ import annotations
-
 import asyncio
 import random
 import time

@@ -1,7 +1,5 @@
 """A session's key that exists without a claim, as after a restore, neither grants nor blocks."""
 
-from __future__ import annotations
-
 import asyncio
 
 from kvorum.client import Client, Session

@@ -1,7 +1,5 @@
 """One `Mutex` or `Election` in the hands of several tasks."""
 
-from __future__ import annotations
-
 import asyncio
 from functools import partial
 from typing import Any

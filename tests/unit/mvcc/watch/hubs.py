@@ -1,7 +1,5 @@
 """A real store with a watch hub, and clients that record their responses."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 from pathlib import Path

@@ -1,7 +1,5 @@
 """What catch-up costs, in rows read and in rounds, while writes go on."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from dataclasses import replace
 from random import Random

@@ -1,7 +1,5 @@
 """Catching up over a revision that is read in chunks."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import Any
 from unittest.mock import Mock

@@ -1,7 +1,5 @@
 """Random writes, watchers, stalls and compactions: who watches sees all of history, in order."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass, field, replace
 from typing import Any
 

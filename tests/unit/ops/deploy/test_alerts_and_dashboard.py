@@ -3,8 +3,6 @@
 That members have the metrics is shown in tests/runbook/test_deployment.py.
 """
 
-from __future__ import annotations
-
 import json
 from collections.abc import Iterator
 from pathlib import Path

@@ -1,7 +1,5 @@
 """The command line, systemd unit and Pod of a new member."""
 
-from __future__ import annotations
-
 import shlex
 import shutil
 from dataclasses import replace

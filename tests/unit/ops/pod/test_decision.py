@@ -1,7 +1,5 @@
 """The start decision in the real supervisor, under seeded faults. `model.py` has invariants."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 import pytest

@@ -1,5 +1,3 @@
-from __future__ import annotations
-
 from kvorum.ops.pod.password import FILE_VARIABLE, find_password_file, read_password
 
 

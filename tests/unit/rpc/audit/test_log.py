@@ -1,7 +1,5 @@
 """Lines of the audit log."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import threading

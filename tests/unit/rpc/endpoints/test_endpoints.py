@@ -3,8 +3,6 @@
 What a healthy member answers is compared with stock's in `tests/interop/test_endpoints_equal.py`.
 """
 
-from __future__ import annotations
-
 import asyncio
 import json
 from typing import Any

@@ -1,7 +1,5 @@
 """Large JSON bodies: the event loop does bounded work per turn, and the results do not change."""
 
-from __future__ import annotations
-
 import asyncio
 import base64
 import json

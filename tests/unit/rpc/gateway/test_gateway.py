@@ -1,7 +1,5 @@
 """Requests through the gateway, on sockets."""
 
-from __future__ import annotations
-
 import asyncio
 import base64
 import json

@@ -1,7 +1,5 @@
 """The gateway by HTTP/2 with prior knowledge. Stock has it with TLS only."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 

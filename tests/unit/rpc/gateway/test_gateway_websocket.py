@@ -1,7 +1,5 @@
 """WebSockets at the paths of the gateway."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 

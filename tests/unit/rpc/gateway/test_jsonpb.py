@@ -1,7 +1,5 @@
 """JSON of the gateway, both ways. Texts of refusals are what stock etcd 3.5.1 answered."""
 
-from __future__ import annotations
-
 import base64
 import json
 from random import Random

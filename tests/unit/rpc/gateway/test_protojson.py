@@ -1,7 +1,5 @@
 """JSON of the gateway as 3.6 reads it. Texts of refusals are what stock etcd 3.6.16 answered."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

@@ -1,7 +1,5 @@
 """Stream responses that are given in parts, on each transport of the gateway."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 from collections.abc import Awaitable, Callable

@@ -1,7 +1,5 @@
 """A body cut into values."""
 
-from __future__ import annotations
-
 import json
 from typing import Any
 

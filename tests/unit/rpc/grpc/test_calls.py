@@ -1,7 +1,5 @@
 """Deadlines, cancellation, errors and parts of messages, call by call."""
 
-from __future__ import annotations
-
 import asyncio
 import gzip
 from unittest.mock import Mock

@@ -1,7 +1,5 @@
 """Messages of gRPC in a body that comes in pieces."""
 
-from __future__ import annotations
-
 import gzip
 
 import pytest

@@ -1,7 +1,5 @@
 """Parsing in steps, against the library's parsing in one call."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 from random import Random

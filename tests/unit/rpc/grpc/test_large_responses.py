@@ -1,7 +1,5 @@
 """An answer in parts leaves at the pace of its client, and its memory is given back in any case."""
 
-from __future__ import annotations
-
 import asyncio
 from types import SimpleNamespace
 

@@ -1,7 +1,5 @@
 """What a learner answers, and that a voter is not asked again."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

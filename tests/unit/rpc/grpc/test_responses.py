@@ -1,7 +1,5 @@
 """What a client by the book (h2) decodes, in every order of calls."""
 
-from __future__ import annotations
-
 import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st

@@ -1,7 +1,5 @@
 """Who may send plain HTTP requests, and what pages of other origins may read."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 import pytest

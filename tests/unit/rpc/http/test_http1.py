@@ -1,7 +1,5 @@
 """Plain HTTP/1.1 through a socket."""
 
-from __future__ import annotations
-
 import asyncio
 import socket
 import struct

@@ -1,7 +1,5 @@
 """Calls are counted by method and status, whichever way they end."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Mapping
 from typing import Any

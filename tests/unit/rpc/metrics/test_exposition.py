@@ -1,7 +1,5 @@
 """The text of metrics: read back by prometheus-client's parser, numbers as Go writes them."""
 
-from __future__ import annotations
-
 from prometheus_client.parser import text_string_to_metric_families
 
 from kvorum.histogram import Histogram

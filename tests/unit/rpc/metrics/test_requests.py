@@ -1,7 +1,5 @@
 """What the audit log tells of requests, and what it never does."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from kvorum.client.calls.methods import BUSIEST

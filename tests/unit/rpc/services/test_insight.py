@@ -1,7 +1,5 @@
 """What a member tells of its busiest keys, and whom."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from types import SimpleNamespace
 from unittest.mock import patch

@@ -1,7 +1,5 @@
 """Maintenance.Snapshot on the wire: the messages, and a client that does not read."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager

@@ -1,7 +1,5 @@
 """Batched watch streams: the same responses in fewer writes, with backpressure."""
 
-from __future__ import annotations
-
 import random
 from typing import Any
 

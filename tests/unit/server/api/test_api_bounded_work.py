@@ -1,7 +1,5 @@
 """Bursts of reads and huge transactions leave the event loop to others."""
 
-from __future__ import annotations
-
 import asyncio
 import threading
 from pathlib import Path

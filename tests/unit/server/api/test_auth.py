@@ -1,7 +1,5 @@
 """Users and roles of one member, asked and changed by its clients."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Requests for keys to one member."""
 
-from __future__ import annotations
-
 import pytest
 
 from kvorum.errors import CompactedError, FutureRevisionError

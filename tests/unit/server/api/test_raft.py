@@ -1,7 +1,5 @@
 """Raft messages and snapshots that arrive at a running member."""
 
-from __future__ import annotations
-
 import asyncio
 import threading
 from pathlib import Path

@@ -1,7 +1,5 @@
 """A compaction's commits are small, unless it has to outrun the writes."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from itertools import count
 from threading import Event

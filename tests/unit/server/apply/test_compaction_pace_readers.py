@@ -1,7 +1,5 @@
 """A compaction beside a pinned view, and beside a defragmentation."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Applying the log: refusals, replays, alarms, and what this version does not know."""
 
-from __future__ import annotations
-
 import asyncio
 import gc
 from collections.abc import Sequence

@@ -1,7 +1,5 @@
 """The storage quota: what is counted, what is refused, and the alarm that it raises."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 from functools import partial

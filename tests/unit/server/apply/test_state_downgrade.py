@@ -1,7 +1,5 @@
 """Stock up to 3.5 reads the cluster version from the Raft snapshot, so a downgrade needs one."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

@@ -1,7 +1,5 @@
 """Locks and elections on a real member, without the network."""
 
-from __future__ import annotations
-
 import asyncio
 import sys
 import time

@@ -1,7 +1,5 @@
 """The schedule of automatic compaction, on a clock that moves only when the compactor sleeps."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Comparisons with other members, on what they tell."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import Any
 from unittest.mock import AsyncMock

@@ -1,7 +1,5 @@
 """The member's side of defragmentation: workers, and one run at a time."""
 
-from __future__ import annotations
-
 import asyncio
 import errno
 import logging

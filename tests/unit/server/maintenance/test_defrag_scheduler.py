@@ -1,7 +1,5 @@
 """Scheduled defragmentation. For whole members, see `embed/test_member_reclaim_space.py`."""
 
-from __future__ import annotations
-
 import asyncio
 from datetime import UTC, datetime, timedelta
 from unittest.mock import Mock

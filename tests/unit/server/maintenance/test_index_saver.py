@@ -1,7 +1,5 @@
 """A member keeps the index of its keys beside the database, and starts from it."""
 
-from __future__ import annotations
-
 import asyncio
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """HashKV of a running member."""
 
-from __future__ import annotations
-
 import asyncio
 from unittest.mock import Mock
 

@@ -1,7 +1,5 @@
 """Leases through the log, on a clock that the test moves."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Iterator
 from pathlib import Path

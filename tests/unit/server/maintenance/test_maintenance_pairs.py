@@ -4,8 +4,6 @@ The subject is a follower, so that it can get a leader's snapshot. All members h
 history, of which a scattered quarter is live. An operation is held where it takes longest.
 """
 
-from __future__ import annotations
-
 import asyncio
 from contextlib import asynccontextmanager
 from dataclasses import replace

@@ -1,7 +1,5 @@
 """When a database will be full, and who hears of it in time."""
 
-from __future__ import annotations
-
 import math
 
 from kvorum.rules.defrag import Sizes

@@ -1,7 +1,5 @@
 """Why a request took too long, handing the lead over, and asking the leader."""
 
-from __future__ import annotations
-
 import asyncio
 from pathlib import Path
 from typing import Any

@@ -1,7 +1,5 @@
 """The version that members agree on, what is said of it in the log, and going down again."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager

@@ -1,7 +1,5 @@
 """A joining member at each point of its cluster's Raft log. The test plays the leader."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator, Sequence
 from contextlib import asynccontextmanager
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Changes of the members: what is refused before anything is proposed, and what is waited for."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack, nullcontext

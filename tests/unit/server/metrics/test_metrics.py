@@ -1,7 +1,5 @@
 """A member's metrics: every value has a family, and is what happened."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Mapping
 from pathlib import Path

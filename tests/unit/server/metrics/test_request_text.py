@@ -1,7 +1,5 @@
 """Requests in the log: the texts are those of stock 3.5.1 for the same requests."""
 
-from __future__ import annotations
-
 from kvorum.golang.text import duration_text
 from kvorum.proto.raft_internal_pb2 import InternalRaftRequest, RequestHeader
 from kvorum.proto.rpc_pb2 import (

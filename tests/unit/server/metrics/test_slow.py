@@ -1,7 +1,5 @@
 """Slow applies and reads are counted, and told in stock's words."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 from kvorum.proto import entries

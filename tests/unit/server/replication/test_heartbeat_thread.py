@@ -1,7 +1,5 @@
 """The heartbeat thread, beside an event loop that the tests block."""
 
-from __future__ import annotations
-
 import asyncio
 import sys
 import threading

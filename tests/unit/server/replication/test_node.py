@@ -1,7 +1,5 @@
 """The node loop of a running member: batches, limits, reads, the state record that waits."""
 
-from __future__ import annotations
-
 import asyncio
 import time
 from pathlib import Path

@@ -1,7 +1,5 @@
 """`--initial-election-tick-advance` in a cluster of several members. The tests make each tick."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """Proposals that wait, on a clock that the test moves."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

@@ -1,7 +1,5 @@
 """Linearizable reads that have to ask for an index first."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Reads, headers and lease decisions that span a change of leader or term."""
 
-from __future__ import annotations
-
 import asyncio
 import threading
 from collections.abc import Awaitable, Iterator

@@ -1,7 +1,5 @@
 """The bounds on the Raft log that is retained for snapshot transfers."""
 
-from __future__ import annotations
-
 from contextlib import ExitStack
 from dataclasses import dataclass
 from math import inf

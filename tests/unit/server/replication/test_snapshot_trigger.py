@@ -1,7 +1,5 @@
 """Raft snapshots, log compaction and WAL purging."""
 
-from __future__ import annotations
-
 import asyncio
 import threading
 from contextlib import closing

@@ -1,7 +1,5 @@
 """The log's writer on a real log."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import threading

@@ -1,7 +1,5 @@
 """Who gets a place when many want one."""
 
-from __future__ import annotations
-
 import asyncio
 from contextlib import suppress
 from functools import partial

@@ -1,7 +1,5 @@
 """Reads of many keys: clients take turns, memory has a budget, equal reads share an answer."""
 
-from __future__ import annotations
-
 import asyncio
 import gc
 import random

@@ -1,7 +1,5 @@
 """However a long read or a watch ends, it leaves nothing for the garbage collector."""
 
-from __future__ import annotations
-
 import asyncio
 import gc
 from contextlib import aclosing, suppress

@@ -1,7 +1,5 @@
 """A huge range is read as it is sent, and still shows one revision."""
 
-from __future__ import annotations
-
 import asyncio
 import random
 from pathlib import Path

@@ -1,7 +1,5 @@
 """The time budget, on a clock that only the work advances."""
 
-from __future__ import annotations
-
 import asyncio
 import random
 from collections import Counter

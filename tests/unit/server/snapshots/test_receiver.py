@@ -1,7 +1,5 @@
 """A leader's snapshot on its way to being the state, and what a crash there leaves."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 from contextlib import closing

@@ -1,7 +1,5 @@
 """Snapshots built by a process of their own, from a database that is written all the time."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import os

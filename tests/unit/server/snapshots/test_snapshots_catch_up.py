@@ -1,7 +1,5 @@
 """Followers that catch up by snapshot, and the leader's Raft log meanwhile."""
 
-from __future__ import annotations
-
 import asyncio
 from pathlib import Path
 from random import Random

@@ -1,7 +1,5 @@
 """A worker's output, read through a real socket, against the bytes that were written."""
 
-from __future__ import annotations
-
 import asyncio
 import socket
 from random import Random

@@ -1,7 +1,5 @@
 """Processes beside a member, as the member sees them."""
 
-from __future__ import annotations
-
 import asyncio
 import gc
 import os

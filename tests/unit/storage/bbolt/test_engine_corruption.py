@@ -1,7 +1,5 @@
 """Damaged pages give a CorruptionError that names the file and the page, and nothing worse."""
 
-from __future__ import annotations
-
 import re
 import struct
 import sys

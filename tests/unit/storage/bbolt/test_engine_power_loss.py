@@ -1,7 +1,5 @@
 """A power loss at any write or fsync of the engine leaves a whole commit, and no older one."""
 
-from __future__ import annotations
-
 import os
 from contextlib import closing, suppress
 from itertools import count

@@ -1,7 +1,5 @@
 """Reading valid bbolt files."""
 
-from __future__ import annotations
-
 import fcntl
 import os
 import struct

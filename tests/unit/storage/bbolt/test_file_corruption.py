@@ -1,7 +1,5 @@
 """Every kind of corruption is rejected with its location and cause."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import Callable
 from dataclasses import replace

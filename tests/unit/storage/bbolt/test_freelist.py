@@ -1,7 +1,5 @@
 """The freelist finds a free run if there is one, although it skips blocks of pages."""
 
-from __future__ import annotations
-
 from random import Random
 
 import pytest

@@ -1,7 +1,5 @@
 """Written bbolt files read back unchanged, for rows of any size."""
 
-from __future__ import annotations
-
 import struct
 import tracemalloc
 from collections.abc import Iterator

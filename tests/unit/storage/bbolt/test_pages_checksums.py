@@ -1,7 +1,5 @@
 """Whatever a disk does to a page, each reader gives the same data or a CorruptionError."""
 
-from __future__ import annotations
-
 from collections import Counter, defaultdict
 from contextlib import closing, suppress
 from itertools import chain, product

@@ -1,7 +1,5 @@
 """The databases of earlier releases: everything is found, nothing is trusted."""
 
-from __future__ import annotations
-
 import os
 from itertools import chain
 from pathlib import Path

@@ -1,7 +1,5 @@
 """`etcdctl auth enable`, `disable` and `status`."""
 
-from __future__ import annotations
-
 from contextlib import suppress
 
 from kvorum.cli.etcdctl.session import Session, run

@@ -1,7 +1,5 @@
 """`etcdctl check perf` and `datascale`: load tests with stock 3.5.1's rates, limits and texts."""
 
-from __future__ import annotations
-
 import asyncio
 import http.client
 import re

@@ -1,7 +1,5 @@
 """The load generator and progress bar of `etcdctl check`."""
 
-from __future__ import annotations
-
 import asyncio
 import math
 import random

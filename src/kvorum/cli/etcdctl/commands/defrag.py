@@ -1,7 +1,5 @@
 """`etcdctl defrag`."""
 
-from __future__ import annotations
-
 from kvorum.cli.etcdctl.session import Session, endpoints_of, run
 from kvorum.cli.shared.cobra import Context, command, flag
 from kvorum.cli.shared.exits import CommandError, Exit

@@ -1,7 +1,5 @@
 """`etcdctl del`."""
 
-from __future__ import annotations
-
 import sys
 from collections.abc import Mapping, Sequence
 from time import sleep

@@ -1,7 +1,5 @@
 """`etcdctl downgrade validate`, `enable` and `cancel`."""
 
-from __future__ import annotations
-
 from kvorum.cli.etcdctl.session import Session, run
 from kvorum.cli.shared.cobra import Context, command
 from kvorum.cli.shared.exits import bad_args

@@ -1,7 +1,5 @@
 """`etcdctl elect`: campaign and lead until Ctrl-C, or observe with --listen."""
 
-from __future__ import annotations
-
 import asyncio
 from contextlib import aclosing
 

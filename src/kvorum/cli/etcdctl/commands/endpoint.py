@@ -1,7 +1,5 @@
 """`etcdctl endpoint ...`."""
 
-from __future__ import annotations
-
 import asyncio
 from time import perf_counter_ns
 

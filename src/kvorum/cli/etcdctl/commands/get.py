@@ -1,7 +1,5 @@
 """`etcdctl get`."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 
 from kvorum.cli.etcdctl.commands.key_range import key_range

@@ -1,7 +1,5 @@
 """`etcdctl endpoint health`."""
 
-from __future__ import annotations
-
 from kvorum.cli.etcdctl.unary import show_if_healthy
 from kvorum.cli.shared.cobra import Context, command
 from kvorum.cli.shared.settings import load_settings

@@ -1,7 +1,5 @@
 """Builds a key range from positional arguments, --prefix and --from-key."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from kvorum.cli.shared.exits import bad_args

@@ -1,7 +1,5 @@
 """`etcdctl lease ...`."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import contextmanager
 

@@ -3,8 +3,6 @@
 On exit the lock is released and the session's lease is revoked (stock lets the lease expire).
 """
 
-from __future__ import annotations
-
 import asyncio
 import os
 import signal

@@ -4,8 +4,6 @@ The changes of one revision become one transaction at the destination. The numbe
 printed every 30 s.
 """
 
-from __future__ import annotations
-
 import asyncio
 from typing import Final
 

@@ -1,7 +1,5 @@
 """`etcdctl member ...`."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from kvorum.cli.etcdctl.session import Session, run

@@ -1,7 +1,5 @@
 """`etcdctl member list`."""
 
-from __future__ import annotations
-
 from kvorum.cli.etcdctl.consistency import CONSISTENCIES, CONSISTENCY_TEXT, is_serializable
 from kvorum.cli.etcdctl.unary import run_unary
 from kvorum.cli.etcdctl.wire import MEMBER_LIST

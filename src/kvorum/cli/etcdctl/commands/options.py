@@ -1,7 +1,5 @@
 """`etcdctl options`."""
 
-from __future__ import annotations
-
 from kvorum.cli.shared.cobra import Context, command
 from kvorum.cli.shared.helptext import global_options
 from kvorum.cli.shared.stdio import write_text

@@ -1,7 +1,5 @@
 """`etcdctl put`."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 
 from kvorum.cli.etcdctl.request_input import RequestInput

@@ -1,7 +1,5 @@
 """`etcdctl role ...`."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from kvorum.cli.etcdctl.display.roles import range_text

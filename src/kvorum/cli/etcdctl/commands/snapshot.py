@@ -4,8 +4,6 @@ As in stock, there is no timeout unless --command-timeout or its variable is set
 whole download. Log lines and texts are stock's, and every failure exits with code 5.
 """
 
-from __future__ import annotations
-
 from contextlib import aclosing
 from time import monotonic
 from typing import Final

@@ -1,7 +1,5 @@
 """`etcdctl snapshot status` and `restore`: deprecated aliases of the etcdutl commands."""
 
-from __future__ import annotations
-
 from kvorum.cli.etcdutl.commands.snapshot import restore_flags, run_restore, show_status
 from kvorum.cli.shared.cobra import Context, command
 from kvorum.cli.shared.stdio import write_error

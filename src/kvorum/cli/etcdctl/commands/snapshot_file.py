@@ -4,8 +4,6 @@ Chunks go to `NAME.part`. `finish` verifies the trailing SHA-256, fsyncs and ren
 failure the partial file is removed (stock etcdctl leaves it), and an existing `NAME` is untouched.
 """
 
-from __future__ import annotations
-
 import contextlib
 import os
 from hashlib import sha256

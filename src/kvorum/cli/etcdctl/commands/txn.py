@@ -4,8 +4,6 @@ The input has three sections, each ended by an empty line: comparisons, success 
 failure operations.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from io import BytesIO
 

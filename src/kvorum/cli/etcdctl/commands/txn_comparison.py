@@ -4,8 +4,6 @@ Source: Go 1.16 fmt.Sscanf with the format `%q) %s %q`, which etcdctl applies af
 parenthesis, and the errors that it prints.
 """
 
-from __future__ import annotations
-
 import re
 
 from kvorum.cli.shared.exits import CommandError, Exit

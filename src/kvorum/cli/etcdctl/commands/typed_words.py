@@ -9,8 +9,6 @@ Stock 3.5.1 truncates single-quoted strings or panics; here they are kept intact
 Source: etcdctl's argify, as seen from its results.
 """
 
-from __future__ import annotations
-
 import re
 
 from kvorum.cli.shared.exits import CommandError, Exit

@@ -1,7 +1,5 @@
 """`etcdctl user ...`."""
 
-from __future__ import annotations
-
 from kvorum.cli.etcdctl.session import Session, run
 from kvorum.cli.shared.cobra import Context, command, flag
 from kvorum.cli.shared.exits import bad_args

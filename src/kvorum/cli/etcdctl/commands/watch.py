@@ -1,7 +1,5 @@
 """`etcdctl watch`."""
 
-from __future__ import annotations
-
 from kvorum.cli.etcdctl.commands.watch_arguments import WATCH_VARIABLES, watch_arguments
 from kvorum.cli.etcdctl.commands.watch_events import WatchEndedError, begin, follow
 from kvorum.cli.etcdctl.commands.watch_shell import WatchShell

@@ -3,8 +3,6 @@
 Source: etcdctl's parseWatchArgs and getWatchChan, as seen from their results.
 """
 
-from __future__ import annotations
-
 import os
 from dataclasses import dataclass
 

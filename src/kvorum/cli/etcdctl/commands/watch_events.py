@@ -1,7 +1,5 @@
 """Prints watch responses and runs the user's command for each event."""
 
-from __future__ import annotations
-
 import asyncio
 import errno
 import os

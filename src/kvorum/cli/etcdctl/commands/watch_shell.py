@@ -7,8 +7,6 @@ Invalid lines are reported and skipped. A cancelled watch does not affect the ot
 error, as in stock.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import os

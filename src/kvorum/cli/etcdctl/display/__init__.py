@@ -1,7 +1,5 @@
 """The output formats (`--write-out`), which etcdctl calls printers."""
 
-from __future__ import annotations
-
 from kvorum.cli.etcdctl.display.base import Display, EndpointHash, EndpointStatus
 from kvorum.cli.etcdctl.plain import EndpointHealth
 from kvorum.cli.shared.exits import CommandError, Exit

@@ -1,7 +1,5 @@
 """The base class of the output formats. A method that is not overridden is unsupported."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from dataclasses import dataclass
 from typing import NoReturn, Protocol

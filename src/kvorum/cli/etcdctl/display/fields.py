@@ -1,7 +1,5 @@
 """`--write-out=fields`: one `"Name" : value` line per field, with Go-quoted strings."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Sequence
 from typing import Final

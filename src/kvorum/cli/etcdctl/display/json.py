@@ -1,7 +1,5 @@
 """`--write-out=json`: the structs of etcd's Go client as Go's encoding/json writes them."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Any
 

@@ -1,7 +1,5 @@
 """`--write-out=protobuf`: the encoded response message, without framing."""
 
-from __future__ import annotations
-
 from google.protobuf.message import Message
 
 from kvorum.cli.etcdctl.display.responses import ResponseDisplay

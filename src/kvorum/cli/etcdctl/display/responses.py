@@ -1,7 +1,5 @@
 """The base class of the formats that print whole responses: JSON and protobuf."""
 
-from __future__ import annotations
-
 from abc import abstractmethod
 from typing import Any
 

@@ -1,7 +1,5 @@
 """A role's read and write permissions in the simple output format."""
 
-from __future__ import annotations
-
 from kvorum.golang.quote import to_bytes
 from kvorum.proto.auth_pb2 import Permission
 from kvorum.proto.ranges import EVERYTHING_AFTER, prefix_end

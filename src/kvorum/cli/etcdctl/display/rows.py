@@ -1,7 +1,5 @@
 """Rows shared by the simple and table formats."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from typing import Final
 

@@ -1,7 +1,5 @@
 """`--write-out=simple`: the default, line-oriented format."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from kvorum.cli.etcdctl.display.base import (

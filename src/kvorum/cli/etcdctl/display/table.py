@@ -1,7 +1,5 @@
 """`--write-out=table`, for the member and endpoint commands."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from kvorum.cli.etcdctl.display.base import Display, EndpointHash, EndpointStatus

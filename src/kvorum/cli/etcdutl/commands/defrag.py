@@ -1,7 +1,5 @@
 """`etcdutl defrag`."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 from kvorum.cli.etcdutl.file_work import describe, wait_until_free, working

@@ -1,7 +1,5 @@
 """`etcdutl snapshot ...`; `etcdctl snapshot status` and `restore` run the same functions."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from pathlib import Path
 from typing import TYPE_CHECKING, Any

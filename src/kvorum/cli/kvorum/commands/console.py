@@ -1,7 +1,5 @@
 """`kvorum console`: serve the web UI until interrupted."""
 
-from __future__ import annotations
-
 import os
 from contextlib import aclosing
 from importlib.util import find_spec

@@ -1,7 +1,5 @@
 """`kvorum recover-quorum`: turn one surviving member into a new cluster after quorum loss."""
 
-from __future__ import annotations
-
 from asyncio import CancelledError
 from pathlib import Path
 

@@ -7,8 +7,6 @@ Standard tools can read the result:
 Only this module imports the two optional packages, and only on first use.
 """
 
-from __future__ import annotations
-
 import io
 from collections.abc import Iterable
 from importlib import import_module

@@ -4,8 +4,6 @@ Revisions are comparable only within one history. So a lineage counts only if th
 can follow it, and the cluster's row at the lineage's last witness is the same or compacted.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable, Sequence
 from contextlib import aclosing, suppress

@@ -1,7 +1,5 @@
 """Downloads and checksums backup files, for restore, `--verify` and the service."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from dataclasses import dataclass
 from pathlib import Path

@@ -4,8 +4,6 @@ One history has several lineages if its first backups coincided, a member was be
 not be read, or a release up to 0.8.0 found no witness left.
 """
 
-from __future__ import annotations
-
 from kvorum.ops.backup.catalog.layout import FORMAT, Backup, sequence_number
 from kvorum.ops.backup.catalog.lineage import Lineage
 

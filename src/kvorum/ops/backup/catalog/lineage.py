@@ -8,8 +8,6 @@ there verifies continuity. If segments go beyond the last snapshot, only that of
 does: the history may have forked among them.
 """
 
-from __future__ import annotations
-
 import zlib
 from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass

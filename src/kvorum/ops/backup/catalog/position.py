@@ -1,7 +1,5 @@
 """A cluster's position in its history, used to detect a restore or data loss."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 
 from kvorum.client import Client

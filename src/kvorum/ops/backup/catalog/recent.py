@@ -4,8 +4,6 @@ A service ends a chain where its next one begins. So the latest state of a linea
 chains, however many backups of `--once` have followed them, and older chains need not be listed.
 """
 
-from __future__ import annotations
-
 import os
 from collections.abc import Callable, Iterable, Sequence
 from contextlib import suppress

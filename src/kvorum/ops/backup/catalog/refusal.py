@@ -1,7 +1,5 @@
 """The words of a restore that refuses to choose a lineage, and of the warning before it."""
 
-from __future__ import annotations
-
 from kvorum.golang.text import format_size
 from kvorum.ops.backup.catalog.choice import Choice, choose_lineage
 from kvorum.ops.backup.catalog.layout import format_time

@@ -5,8 +5,6 @@ clock, and recorded with the segment that follows it. It splits a chain into win
 times ascend. A time that the clock has shown twice, with different states, is ambiguous.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from dataclasses import dataclass
 from datetime import UTC, datetime

@@ -1,7 +1,5 @@
 """`kvorum backup --verify`: reads every file of a store to determine what can be restored."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """Keeps a forgotten `--age-recipient` from storing a cluster's secrets in plain text."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from kvorum.ops.backup.catalog.codec import ENCRYPTED

@@ -4,8 +4,6 @@ A member that has lost its directory, or was restored alone, responds for a clus
 client would take whichever endpoint comes first.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Sequence
 from contextlib import suppress

@@ -1,7 +1,5 @@
 """What follows a full backup, for `--once` and the service alike: retention and synchronization."""
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterable
 from itertools import filterfalse
 

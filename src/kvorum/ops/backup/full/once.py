@@ -1,7 +1,5 @@
 """`kvorum backup --once`, and the dry run of a full backup."""
 
-from __future__ import annotations
-
 from collections.abc import Awaitable
 from contextlib import aclosing
 from dataclasses import replace

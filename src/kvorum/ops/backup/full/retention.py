@@ -4,8 +4,6 @@ A backup is removed together with its segments. A lineage always keeps its last 
 that reaches its latest revision. A marker keeps the other store from copying a removed one back.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterable, Sequence
 from contextlib import suppress
 from dataclasses import dataclass

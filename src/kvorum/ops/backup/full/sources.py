@@ -1,7 +1,5 @@
 """Selection of the member to back up, and comparison of a copy with the members' HashKV."""
 
-from __future__ import annotations
-
 import asyncio
 import re
 from collections.abc import Sequence

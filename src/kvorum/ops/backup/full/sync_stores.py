@@ -3,8 +3,6 @@
 Either may be shared with other clusters, so only the lineages of this one are copied.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterator
 from functools import cache
 from itertools import permutations

@@ -1,7 +1,5 @@
 """Detects changes of members, users and roles. They have no revision, so no segment has them."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 
 from kvorum.client import Client

@@ -4,8 +4,6 @@ A segment stays in the spool until a store has it. The spool is bounded: when it
 is not read, and the member retains the history.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections import deque
 from collections.abc import Callable, Sequence

@@ -1,7 +1,5 @@
 """Fetches the TTL of each lease attached to a captured put: a watch does not report leases."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Collection
 from contextlib import suppress

@@ -1,7 +1,5 @@
 """A local copy of a chain, so that periodic verification downloads each file only once."""
 
-from __future__ import annotations
-
 import shutil
 from pathlib import Path
 from typing import Final

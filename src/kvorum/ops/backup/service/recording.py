@@ -4,8 +4,6 @@ The watch is opened before a full backup begins, and the spool keeps what arrive
 chain therefore starts at its own snapshot, and the previous chain continues up to that revision.
 """
 
-from __future__ import annotations
-
 import asyncio
 import shutil
 from collections.abc import Iterator

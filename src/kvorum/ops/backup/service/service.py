@@ -1,7 +1,5 @@
 """The continuous backup service: scheduled full backups, incremental segments and retention."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Sequence
 from contextlib import suppress

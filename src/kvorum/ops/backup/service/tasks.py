@@ -1,7 +1,5 @@
 """The backup service's exponential backoff."""
 
-from __future__ import annotations
-
 import asyncio
 from typing import Final
 

@@ -4,8 +4,6 @@ adlfs's own methods ask for a container's properties, which no service SAS grant
 all blocks at once, without a deadline, and older releases cannot delete one blob.
 """
 
-from __future__ import annotations
-
 import asyncio
 import os
 import secrets

@@ -1,7 +1,5 @@
 """How long a remote store may take for an upload."""
 
-from __future__ import annotations
-
 from typing import Final
 
 BYTES_PER_S_MIN: Final = 32 << 10

@@ -1,7 +1,5 @@
 """Errors, file names and types common to all backup stores."""
 
-from __future__ import annotations
-
 import re
 import secrets
 from collections.abc import Iterator

@@ -5,8 +5,6 @@ until that returns: whether it is slow or dead is for its transport's timeouts t
 `StoreSync` then copies what it missed.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Sequence
 from concurrent.futures import Future, as_completed, wait

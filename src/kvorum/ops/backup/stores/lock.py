@@ -12,8 +12,6 @@ a shared one for each scope above. In a remote store a lock is an object that th
 every `HEARTBEAT_S`, and a contender watches whether it changes. So no clocks are compared.
 """
 
-from __future__ import annotations
-
 import asyncio
 import errno
 import secrets

@@ -4,8 +4,6 @@ Writes are atomic: a directory and an SFTP server get a temporary file that is t
 object store shows an object only when it is complete.
 """
 
-from __future__ import annotations
-
 import fcntl
 import os
 import shutil

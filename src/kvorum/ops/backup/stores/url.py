@@ -1,7 +1,5 @@
 """The URL of a backup store, which is printed without its secrets."""
 
-from __future__ import annotations
-
 import re
 from typing import Final, Self
 from urllib.parse import quote, unquote

@@ -1,7 +1,5 @@
 """`etcdctl check`: its judgement, and a run of it; the bar that it draws."""
 
-from __future__ import annotations
-
 import json
 import re
 import subprocess

@@ -1,7 +1,5 @@
 """`etcdctl snapshot save` renames its file only once that is complete."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import pty

@@ -1,7 +1,5 @@
 """Lines typed into txn and watch -i, where stock does something sensible or we do better."""
 
-from __future__ import annotations
-
 import pytest
 
 from kvorum.cli.etcdctl.commands.txn_comparison import parse_comparison

@@ -1,7 +1,5 @@
 """`etcdutl inspect`: every record and row, for people and for programs."""
 
-from __future__ import annotations
-
 import json
 from base64 import b64decode
 from pathlib import Path

@@ -4,8 +4,6 @@ That the units run is shown in tests/runbook/test_deployment.py, that the alerts
 tests/unit/ops/deploy/.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import re

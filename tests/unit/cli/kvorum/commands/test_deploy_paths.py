@@ -1,7 +1,5 @@
 """Units and manifests mount the paths in their flags, and quote the user's input."""
 
-from __future__ import annotations
-
 import random
 import re
 from pathlib import Path

@@ -1,7 +1,5 @@
 """The last line of `kvorum doctor`."""
 
-from __future__ import annotations
-
 import pytest
 
 from kvorum.cli.kvorum.commands.doctor import format_report

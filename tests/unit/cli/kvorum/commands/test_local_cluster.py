@@ -1,7 +1,5 @@
 """Errors of `kvorum local-cluster`. tests/repo/test_make_up.py runs a cluster."""
 
-from __future__ import annotations
-
 import json
 import signal
 from pathlib import Path

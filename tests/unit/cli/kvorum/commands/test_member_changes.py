@@ -1,7 +1,5 @@
 """Wrong use of `kvorum member` ends with code 2 before anybody is asked."""
 
-from __future__ import annotations
-
 import pytest
 
 from kvorum.cli.kvorum.program import run

@@ -1,7 +1,5 @@
 """The files, errors and output of `kvorum pki`."""
 
-from __future__ import annotations
-
 import json
 import os
 import shutil

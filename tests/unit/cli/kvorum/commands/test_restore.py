@@ -1,7 +1,5 @@
 """`kvorum restore` looks at where it shall write before it looks at the backups."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

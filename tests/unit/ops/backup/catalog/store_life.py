@@ -4,8 +4,6 @@ The code under test picks the witnesses, places each backup in a lineage, decide
 and reads the manifests, and applies retention.
 """
 
-from __future__ import annotations
-
 import random
 from dataclasses import dataclass, field, replace
 from hashlib import sha256

@@ -1,7 +1,5 @@
 """Which lineage a restore takes without a flag, and when it refuses."""
 
-from __future__ import annotations
-
 import random
 import re
 import zlib

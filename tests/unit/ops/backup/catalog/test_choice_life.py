@@ -1,7 +1,5 @@
 """Draws the life of a store, and checks after every event what a restore without a flag does."""
 
-from __future__ import annotations
-
 import random
 import re
 import shutil

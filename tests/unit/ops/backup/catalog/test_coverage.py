@@ -1,7 +1,5 @@
 """Coverage, against a cluster that is written to, compacted, backed up, restored and replaced."""
 
-from __future__ import annotations
-
 from collections import Counter
 from dataclasses import replace
 from itertools import count

@@ -1,7 +1,5 @@
 """Flags and output shared by the `kvorum deploy` commands, which print or write a file."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager

@@ -1,7 +1,5 @@
 """`kvorum deploy etcd.service`, `etcd.yaml` and `Containerfile`."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 
 from kvorum.cli.kvorum.commands.deploy.flags import (

@@ -1,7 +1,5 @@
 """`kvorum deploy alerts.yaml` and `dashboard.json`."""
 
-from __future__ import annotations
-
 from kvorum.cli.kvorum.commands.deploy.flags import emit_file, file_flags
 from kvorum.cli.shared.cobra import Context, command, flag
 from kvorum.cli.shared.pflag import STRING

@@ -1,7 +1,5 @@
 """`kvorum keys export` and `import`: keys as a JSON file, for git or for another cluster."""
 
-from __future__ import annotations
-
 import os
 import signal
 from contextlib import nullcontext

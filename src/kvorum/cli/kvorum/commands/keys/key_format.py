@@ -1,7 +1,5 @@
 """Text and JSON formatting of keys and values for `kvorum keys`."""
 
-from __future__ import annotations
-
 import base64
 import os
 from collections.abc import Iterator, Sequence

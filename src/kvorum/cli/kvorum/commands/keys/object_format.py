@@ -1,7 +1,5 @@
 """Formatting of Kubernetes objects for `kvorum keys --kubernetes`."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Callable, Iterable, Iterator
 from typing import Any, Final

@@ -1,7 +1,5 @@
 """Writes what `kvorum keys undelete` and `rollback` have planned."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncGenerator, AsyncIterable, Callable, Collection, Iterable, Sequence
 from dataclasses import replace

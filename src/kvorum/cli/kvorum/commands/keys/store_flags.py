@@ -1,7 +1,5 @@
 """`--store` and the flags that name a point in the history, by its revision or its time."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager
 from pathlib import Path

@@ -1,7 +1,5 @@
 """`kvorum keys undelete`: bring back deleted keys, or a Kubernetes namespace."""
 
-from __future__ import annotations
-
 import re
 from functools import partial
 

@@ -1,7 +1,5 @@
 """`kvorum member list`."""
 
-from __future__ import annotations
-
 from kvorum.cli.kvorum.runner import Operation, Outcome, connection_flags, run_operation
 from kvorum.cli.kvorum.table import format_table
 from kvorum.cli.shared.cobra import Context, command

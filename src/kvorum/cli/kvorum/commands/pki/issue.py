@@ -1,7 +1,5 @@
 """`kvorum pki issue`: certificates and their private keys."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from dataclasses import dataclass
 from pathlib import Path

@@ -1,7 +1,5 @@
 """`kvorum pki show`: inspect certificates in files and on servers."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from urllib.parse import urlsplit
 

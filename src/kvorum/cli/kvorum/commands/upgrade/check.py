@@ -1,7 +1,5 @@
 """`kvorum upgrade check`: the preflight checks of an upgrade or downgrade."""
 
-from __future__ import annotations
-
 from kvorum.cli.kvorum.commands.upgrade.preflight import check_release
 from kvorum.cli.kvorum.runner import Operation, Outcome, connection_flags, run_operation
 from kvorum.cli.shared.cobra import Context, command, flag

@@ -1,7 +1,5 @@
 """`kvorum migrate`: rolling migration of a running cluster from stock etcd to Kvorum, or back."""
 
-from __future__ import annotations
-
 from kvorum.cli.kvorum.commands.upgrade import rolling
 from kvorum.cli.kvorum.commands.upgrade.preflight import check_member
 from kvorum.cli.kvorum.runner import (

@@ -1,7 +1,5 @@
 """`kvorum upgrade run`: a rolling upgrade, guided or automatic."""
 
-from __future__ import annotations
-
 from kvorum.cli.kvorum.commands.upgrade import rolling
 from kvorum.cli.kvorum.commands.upgrade.check import to_flag
 from kvorum.cli.kvorum.commands.upgrade.preflight import check_release
