@@ -20,8 +20,9 @@ from tests.support.waiting import wait_until
 
 from bench.arguments import between, run
 from bench.loadgen import LoadError, interactive, load
-from bench.production import compare, new_server
+from bench.members import new_server
 from bench.results import Figures
+from bench.rounds import compare
 from kvorum.client import Client
 from kvorum.errors import KvorumError
 

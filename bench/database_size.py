@@ -19,8 +19,9 @@ from tests.support.waiting import wait_until
 
 from bench.arguments import between, run
 from bench.kubernetes_mix import Change, KubernetesMix
-from bench.production import compare, new_server
+from bench.members import new_server
 from bench.results import Figures
+from bench.rounds import compare
 from kvorum.client import Client, op_delete, op_put
 
 SIZES = (

@@ -16,7 +16,7 @@ from tests.support.waiting import wait_until
 
 from bench.arguments import between, commands_of, run
 from bench.loadgen import build, load
-from bench.production import Members, new_server
+from bench.members import ALL, cpu_us, new_server
 from bench.results import Figures
 from bench.rounds import add_round_flags, run_rounds
 
@@ -37,7 +37,7 @@ def timed_start(server: Server) -> Figures:
     wait_until(lambda: is_healthy(server.client_port), server.log_text, interval_s=0.01)
     return {
         "time, ms": (time.monotonic() - started_s) * 1000,
-        "CPU, ms": sum(Members([server], [], {}, []).thread_cpu_us().values()) / 1000,
+        "CPU, ms": cpu_us(server)[ALL] / 1000,
     }
 
 

@@ -11,8 +11,9 @@ from pathlib import Path
 from tests.support.certificates import Certificates
 
 from bench.arguments import between, run
-from bench.production import compare, three_members
+from bench.members import ALL, cpu_us, three_members
 from bench.results import Figures
+from bench.rounds import compare
 
 SETTLE_S = 5
 """By then the first probes have dialed, and the cluster version is decided."""
@@ -21,11 +22,11 @@ SETTLE_S = 5
 def measure(
     program: Path, command: str, certs: Certificates, chosen: argparse.Namespace
 ) -> Figures:
-    with three_members(program, command, certs, round_trip_ms=0) as members:
+    with three_members(command, certs, round_trip_ms=0) as members:
         time.sleep(SETTLE_S)
-        before = members.thread_cpu_us()
+        before = sum(cpu_us(server)[ALL] for server in members.servers)
         time.sleep(chosen.seconds)
-        spent_us = sum(us - before.get(file, 0) for file, us in members.thread_cpu_us().items())
+        spent_us = sum(cpu_us(server)[ALL] for server in members.servers) - before
     return {"idle cluster with mTLS: CPU, ms per second": spent_us / 1000 / chosen.seconds}
 
 

@@ -1,5 +1,6 @@
 """The load generator: a Go program in `loadgen/`, built once for each state of its sources."""
 
+import functools
 import hashlib
 import json
 import os
@@ -26,6 +27,7 @@ def cache_folder() -> Path:
     return Path(base) / "kvorum-bench"
 
 
+@functools.cache
 def build() -> Path:
     """The program's path; builds it when its sources have changed. Needs Go only then."""
     digest = hashlib.sha256()

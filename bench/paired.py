@@ -1,66 +1,106 @@
-"""Two builds against each other on three members: `python -m bench.paired BEFORE AFTER`.
+"""Two builds as the followers of one cluster: `python -m bench.paired BEFORE AFTER`.
 
-Each argument is an `etcd` program. Both clusters run at once and take short loads in turn, so that
-the machine's drift cancels out. That resolves differences of a few percent.
+Each argument is an `etcd` command. The followers do the same work at the same time, so the
+machine's drift cancels out, and a difference of a few percent in their CPU time shows. A slower
+follower gets larger batches, which understates a large difference. For a change to the leader, or
+to latency, use `bench.production`.
 """
 
 import argparse
-import os
 import statistics
-from collections import defaultdict
-from contextlib import ExitStack
-from pathlib import Path
-from unittest import mock
+import sys
+import tempfile
+from collections import Counter
+from collections.abc import Callable
+from concurrent.futures import ThreadPoolExecutor
+from functools import partial
 
-from tests.support.cluster import Cluster, start_cluster
-
+from bench.arguments import ROUNDS, between, commands_of, run
 from bench.loadgen import build, load
-from bench.scale import processor_s
+from bench.members import Members, cpu_us, on_disk, starting
+from bench.production import Load, add_load_flags, send
+from bench.ratios import median_ratio
+from bench.rounds import add_disk_flag
+from bench.secured import certificates
 
-FLAGS = ("--quota-backend-bytes=8589934592", "--snapshot-count=100000")
-JOBS = ("put", "txn", "range")
-KEYS = 10_000
-REQUESTS = 10_000
+WARM_UP_S = 0.5
+LIST_KEYS, PAGE_KEYS = 10_000, 500
+
+Costs = list[dict[str, float]]
+"""For each follower, the CPU time per request of its threads, in µs."""
 
 
-def measure(program: Path, cluster: Cluster, job: str, number: int) -> dict[str, float]:
-    """Run one load: requests per second, and the members' CPU time."""
-    flags = {"prefix": f"txn{number}/"} if job == "txn" else {"prefix": "k/", "key_space": KEYS}
-    before_s = sum(map(processor_s, cluster.members))
-    targets = ",".join(cluster.targets)
-    report = load(program, job, targets, clients=100, conns=12, total=REQUESTS, warmup=0, **flags)
-    cpu_s = sum(map(processor_s, cluster.members)) - before_s
-    return {"requests/s": report["per_second"], "CPU time": cpu_s}
+def costs_of(members: Members, work: Callable[[], int]) -> Costs:
+    """Run `work`, which returns its number of requests."""
+    followers = members.servers[1:]
+    before = list(map(cpu_us, followers))
+    requests = work()
+    spent = map(Counter.__sub__, map(cpu_us, followers), before, strict=True)
+    return [{thread: us / requests for thread, us in own.items()} for own in spent]
+
+
+def under_kubernetes(members: Members, chosen: argparse.Namespace) -> Costs:
+    send(members, chosen.load, WARM_UP_S)
+    return costs_of(members, lambda: send(members, chosen.load, chosen.seconds)["requests"])
+
+
+def under_lists(members: Members, chosen: argparse.Namespace) -> Costs:
+    flags = members.client_flags | {"prefix": "list/"}
+    fill = {"keys": LIST_KEYS, "revisions": 1, "value_size": chosen.lists, "clients": 100}
+    load(build(), "fill", members.servers[0].target, **fill, **flags)
+
+    def walk(pages: int) -> int:
+        job = partial(load, build(), "list", mode="walk", limit=PAGE_KEYS, total=pages, **flags)
+        with ThreadPoolExecutor() as threads:
+            list(threads.map(job, [server.target for server in members.servers[1:]]))
+        return pages
+
+    walk(LIST_KEYS // PAGE_KEYS)
+    return costs_of(members, partial(walk, chosen.pages))
+
+
+def show(rounds: list[Costs]) -> None:
+    print(f"{'CPU per request, µs':<20}{'before':>9}{'after':>9}  after / before (95% CI)")
+    for thread in rounds[0][0]:
+        if not all(thread in own for one in rounds for own in one):
+            continue
+        before, after = ([own[thread] for own in side] for side in zip(*rounds, strict=True))
+        ratios = [new / old for old, new in zip(before, after, strict=True)]
+        ratio = median_ratio(ratios)
+        interval = f" ({ratio.low:.3f} to {ratio.high:.3f})" if ratio else ""
+        medians = f"{statistics.median(before):9.1f}{statistics.median(after):9.1f}"
+        print(f"{thread:<20}{medians}  {statistics.median(ratios):.3f}{interval}")
 
 
 def main() -> None:
     parser = argparse.ArgumentParser(prog="python -m bench.paired", description=__doc__)
-    parser.add_argument("before")
-    parser.add_argument("after")
-    parser.add_argument("--starts", type=int, default=4, help="of both clusters")
-    parser.add_argument("--rounds", type=int, default=6, help="for each start")
+    add = parser.add_argument
+    add("before")
+    add("after")
+    add("--leader", metavar="COMMAND", help="(default: BEFORE)")
+    add("--load", type=Load.parse, default="96", help=f"{Load.SYNTAX} (default: %(default)s)")
+    about = f"instead, list pages of {PAGE_KEYS} keys with values of this size"
+    add("--lists", type=between(1, 100_000), metavar="BYTES", help=about)
+    add("--pages", type=between(1, 100_000), default=400, help="in a round of --lists")
+    add("--rounds", type=ROUNDS, default=10, help="each on a new cluster (default: %(default)s)")
+    add_load_flags(parser, seconds=3, round_trip_ms=0)
+    add_disk_flag(parser, 2)
     chosen = parser.parse_args()
-    program = build()
-    ratios: dict[tuple[str, str], list[float]] = defaultdict(list)
-    for _ in range(chosen.starts):
-        with ExitStack() as stack:
-            clusters = []
-            for command in (chosen.before, chosen.after):
-                with mock.patch.dict(os.environ, KVORUM_TEST_SERVER=command):
-                    clusters.append(stack.enter_context(start_cluster(flags=FLAGS)))
-                target = clusters[-1].targets[0]
-                load(program, "fill", target, prefix="k/", keys=KEYS, revisions=1, clients=100)
-            for number in range(chosen.rounds):
-                for job in JOBS:
-                    order = (1, 0) if number % 2 else (0, 1)
-                    sides = {side: measure(program, clusters[side], job, number) for side in order}
-                    for figure, before in sides[0].items():
-                        ratios[job, figure].append(sides[1][figure] / before)
-    for (job, figure), values in ratios.items():
-        error = statistics.stdev(values) / len(values) ** 0.5
-        mean = statistics.geometric_mean(values)
-        print(f"{job:<6}{figure:<11} after / before {mean:.3f}, standard error {error:.3f}")
+    given = {"leader": chosen.leader or chosen.before, "before": chosen.before}
+    named = commands_of([*map("=".join, given.items()), f"after={chosen.after}"], parser)
+    measure, rounds = under_lists if chosen.lists else under_kubernetes, []
+    with certificates(with_rsa=True) as certs, tempfile.TemporaryDirectory() as folder:
+        leader, *followers = (on_disk(one, chosen.fsync_ms, folder) for one in named.values())
+        for count in range(chosen.rounds):
+            print(f"round {count + 1}", file=sys.stderr, flush=True)
+            # The followers' clients have different seeds, so the builds change places.
+            order = -1 if count % 2 else 1
+            with starting([leader, *followers[::order]], certs, chosen.round_trip_ms) as members:
+                members.wait_healthy()
+                members.let_first_lead()
+                rounds.append(measure(members, chosen)[::order])
+    show(rounds)
 
 
 if __name__ == "__main__":
-    main()
+    run(main)

@@ -1,159 +1,105 @@
 """Three members with mTLS under the load of three API servers: `python -m bench.production`.
 
-The servers alternate, each round on new directories.
+In each round, every server gets a new cluster. The clusters stay up and take each load in short
+turns, because a VM's speed drifts within seconds.
 """
 
 import argparse
 import json
 import operator
 import os
-import shlex
 import statistics
-import tempfile
 import time
-import urllib.request
-from collections.abc import Callable, Iterator
-from contextlib import ExitStack, contextmanager
+from collections import Counter
+from contextlib import ExitStack
 from dataclasses import dataclass
-from pathlib import Path
-from typing import Any
+from typing import Any, ClassVar, Self
 
 from tests.support.certificates import Certificates
-from tests.support.servers import Server, free_port, is_healthy
-from tests.support.slow_disk import SlowDisk
-from tests.support.waiting import wait_until
 
-from bench.arguments import DELAY_MS, SERVERS, between, commands_of, run
-from bench.loadgen import Link, LoadError, build, load, relay, start_beside
+from bench.arguments import DELAY_MS, SERVERS, between, run
+from bench.loadgen import LoadError, build, load, start_beside
+from bench.members import ALL, LOOP, Members, cpu_us, starting
 from bench.results import Figures
-from bench.rounds import add_round_flags, run_rounds
-from bench.secured import certificates
+from bench.rounds import compare_together
 
-RATES = {"100 requests/s": 100, "500 requests/s": 500, "saturated": 0}
-WORKERS = 96
+CLIENTS = 96
 FAILOVER = "failover: longest call, ms"
+MEMORY, LONGEST = "resident memory, MiB", "longest request, ms"
 
 
 @dataclass(frozen=True, slots=True)
-class Members:
-    """A running cluster, and the flags of its clients."""
+class Load:
+    SYNTAX: ClassVar = "CLIENTS for a closed loop, or CLIENTS@RATE in requests/s"
 
-    servers: list[Server]
-    metrics_ports: list[int]
-    client_flags: dict[str, object]
-    links: list[Link]
+    clients: int
+    rate: int = 0
 
-    def metric(self, index: int, name: str) -> float:
-        url = f"http://127.0.0.1:{self.metrics_ports[index]}/metrics"
-        with urllib.request.urlopen(url, timeout=10) as response:
-            lines = response.read().decode().splitlines()
-        return next(float(line.split()[1]) for line in lines if line.startswith(f"{name} "))
+    @classmethod
+    def parse(cls, text: str) -> Self:
+        return cls(*map(between(1, 100_000), text.split("@")))
 
-    def leader(self) -> int:
-        return next(n for n in range(3) if self.metric(n, "etcd_server_is_leader"))
+    @classmethod
+    def parse_all(cls, text: str) -> list[Self]:
+        return list(map(cls.parse, text.split(",")))
 
-    def thread_cpu_us(self) -> dict[Path, float]:
-        """The CPU time of every thread, including those of child processes."""
-        pids = [pid for server in self.servers for pid in server.pids()]
-        files = [file for pid in pids for file in Path(f"/proc/{pid}/task").glob("*/schedstat")]
-        return {file: int(file.read_text().split()[0]) / 1000 for file in files}
+    def __str__(self) -> str:
+        name = f"{self.rate} requests/s" if self.rate else "saturated"
+        return name if self.clients == CLIENTS else f"{name}, {self.clients} clients"
 
 
-def new_server(command: str, folder: str, name: str = "m1", **fields: Any) -> Server:
-    """Return a member on free ports, not yet started."""
-    return Server(
-        command=shlex.split(command),
-        name=name,
-        data_dir=Path(folder, name),
-        log_path=Path(folder, f"{name}.log"),
-        client_port=free_port(),
-        peer_port=free_port(),
-        **fields,
-    )
+def send(members: Members, chosen: Load, seconds: float) -> dict[str, Any]:
+    """Run the load, and return its report."""
+    flags = members.client_flags | {"clients": chosen.clients, "rate": chosen.rate}
+    report = load(build(), "kubernetes", members.targets, seconds=seconds, **flags)
+    if missing := report["extra"]["events_missing"]:
+        raise LoadError(f"{missing:.0f} watch events were not delivered")
+    return report
 
 
-@contextmanager
-def three_members(
-    program: Path, command: str, certs: Certificates, round_trip_ms: float
-) -> Iterator[Members]:
-    flags = ["--snapshot-count=10000"]
-    for side in ("", "peer-"):
-        flags += [f"--{side}cert-file={certs.peer.cert}", f"--{side}key-file={certs.peer.key}"]
-        flags += [f"--{side}trusted-ca-file={certs.ca}", f"--{side}client-cert-auth"]
-    with tempfile.TemporaryDirectory(prefix="kvorum-bench-") as folder, ExitStack() as relays:
-        servers = [
-            new_server(command, folder, name, client_schemes=("https",), peer_scheme="https")
-            for name in ("m1", "m2", "m3")
-        ]
-        ports = [free_port() for _ in servers]
-        links = []
-        urls = {server.name: server.peer_url for server in servers}
-        for server in servers if round_trip_ms else ():
-            port, target = free_port(), f"127.0.0.1:{server.peer_port}"
-            links.append(relays.enter_context(relay(program, port, target, round_trip_ms)))
-            urls[server.name] = f"https://127.0.0.1:{port}"
-        flags.append("--initial-cluster=" + ",".join(map("=".join, urls.items())))
-        try:
-            for server, port in zip(servers, ports, strict=True):
-                server.extra_flags = [
-                    *flags,
-                    f"--listen-metrics-urls=http://127.0.0.1:{port}",
-                    f"--initial-advertise-peer-urls={urls[server.name]}",
-                ]
-                server.start()
-            wait_until(lambda: all(map(is_healthy, ports)), f"{command}: not healthy", timeout_s=60)
-            tls = {"cacert": certs.ca, "cert": certs.client.cert, "key": certs.client.key}
-            yield Members(servers, ports, {**tls, "clients": WORKERS}, links)
-        finally:
-            for server in servers:
-                if server.process is not None:
-                    server.kill9()
-
-
-def under_load(program: Path, members: Members, rate: int, seconds: float) -> Figures:
-    targets = ",".join(server.target for server in members.servers)
-    before, times_before = members.thread_cpu_us(), os.times()
-    report = load(
-        program, "kubernetes", targets, rate=rate, seconds=seconds, **members.client_flags
-    )
-    after = members.thread_cpu_us()
+def turn(members: Members, chosen: Load, seconds: float) -> Figures:
+    before, times_before = list(map(cpu_us, members.servers)), os.times()
+    report = send(members, chosen, seconds)
+    spent = list(map(Counter.__sub__, map(cpu_us, members.servers), before, strict=True))
     # The load generator is the only child process that has exited meanwhile.
     _, _, user_s, system_s, elapsed_s = map(operator.sub, os.times(), times_before, strict=True)
-    extra = report["extra"]
-    if extra["events_missing"]:
-        raise LoadError(f"{extra['events_missing']:.0f} watch events were not delivered")
-    spent = {file: (us - before.get(file, 0)) / report["requests"] for file, us in after.items()}
-    by_member = [
-        sum(us for file, us in spent.items() if int(file.parts[2]) in pids)
-        for pids in (server.pids() for server in members.servers)
-    ]
+    requests, extra, leader = report["requests"], report["extra"], members.leader()
+    total_us = sum(own[ALL] for own in spent)
     figures = {
-        "requests/s": report["per_second"],
-        "CPU per request, µs": sum(spent.values()),
-        "CPU of the busiest member, µs": max(by_member),
-        "CPU of the busiest thread, µs": max(spent.values()),
-        "cores that the members take": sum(spent.values()) * report["per_second"] / 1e6,
+        "requests/s": float(report["per_second"]),
+        "CPU per request, µs": total_us / requests,
+        "CPU of the leader, µs": spent[leader][ALL] / requests,
+        "cores that the members take": total_us / 1e6 / elapsed_s,
         "cores that the load generator takes": (user_s + system_s) / elapsed_s,
-        "resident memory, MiB": statistics.mean(s.memory_bytes() for s in members.servers) / 2**20,
+        MEMORY: statistics.mean(server.memory_bytes() for server in members.servers) / 2**20,
     }
+    if LOOP in spent[leader]:
+        figures["CPU of the leader's event loop, µs"] = spent[leader][LOOP] / requests
     for name in ("write_p50", "write_p99", "read_p50", "read_p99", "event_p99"):
         figures[f"{name.replace('_', ' ')}, ms"] = extra[f"{name}_ms"]
-    leader = members.leader()
-    for quantile in ("p50", "p99"):
+    # With a few clients, some members have none.
+    for quantile in ("p50", "p99") if "write_at_2_p50_ms" in extra else ():
         at_member = [extra[f"write_at_{index}_{quantile}_ms"] for index in range(3)]
         figures[f"write {quantile} at the leader, ms"] = at_member.pop(leader)
         figures[f"write {quantile} at the slower follower, ms"] = max(at_member)
-    return figures | {"longest request, ms": extra["longest_ms"]}
+    return figures | {LONGEST: extra["longest_ms"]}
 
 
-def failover(program: Path, members: Members) -> float:
+def merged(turns: list[Figures]) -> Figures:
+    """Return the mean of each figure, or the greatest of a peak."""
+    return {
+        name: float((max if name in (MEMORY, LONGEST) else statistics.mean)(t[name] for t in turns))
+        for name in turns[0]
+    }
+
+
+def failover(members: Members) -> float:
     """Kill the leader while the followers get 500 requests/s. Returns the longest call, in ms."""
     leader = members.leader()
     followers = [server for n, server in enumerate(members.servers) if n != leader]
     targets = ",".join(server.target for server in followers)
-    with start_beside(
-        program, "kubernetes", targets, rate=500, seconds=2, **members.client_flags
-    ) as running:
+    flags = members.client_flags | {"clients": CLIENTS, "rate": 500, "seconds": 2}
+    with start_beside(build(), "kubernetes", targets, **flags) as running:
         time.sleep(1)
         members.servers[leader].kill9()
         output, errors = running.communicate()
@@ -162,68 +108,49 @@ def failover(program: Path, members: Members) -> float:
     return float(json.loads(output)["extra"]["longest_ms"])
 
 
-def measure(
-    program: Path, command: str, certs: Certificates, chosen: argparse.Namespace
-) -> Figures:
-    figures = {}
-    with three_members(program, command, certs, chosen.round_trip_ms) as members:
-        for name, rate in RATES.items():
-            found = under_load(program, members, rate, chosen.seconds)
-            figures |= {f"{name}: {figure}": value for figure, value in found.items()}
-        if chosen.failover:
-            figures[FAILOVER] = failover(program, members)
-    return figures
+def measure_round(
+    commands: dict[str, str], certs: Certificates, chosen: argparse.Namespace
+) -> dict[str, Figures]:
+    found: dict[str, Figures] = {name: {} for name in commands}
+    with ExitStack() as stack:
+        clusters = {
+            name: stack.enter_context(starting([command] * 3, certs, chosen.round_trip_ms))
+            for name, command in commands.items()
+        }
+        for members in clusters.values():
+            members.wait_healthy()
+            members.let_first_lead()
+        for one in chosen.loads:
+            turns: dict[str, list[Figures]] = {name: [] for name in commands}
+            for count in range(chosen.turns):
+                for name in list(commands)[:: -1 if count % 2 else 1]:
+                    turns[name].append(turn(clusters[name], one, chosen.seconds))
+            for name, own in turns.items():
+                found[name] |= {f"{one}: {figure}": value for figure, value in merged(own).items()}
+        for name in commands if chosen.failover else ():
+            found[name][FAILOVER] = failover(clusters[name])
+    return found
 
 
-def add_disk_flag(parser: argparse.ArgumentParser, default_ms: float) -> None:
-    parser.add_argument(
-        "--fsync-ms",
-        type=DELAY_MS,
-        default=default_ms,
-        help="simulate a disk whose fsync takes this long; 0: the real disk (default: %(default)s)",
-    )
-
-
-def add_network_flag(parser: argparse.ArgumentParser) -> None:
-    parser.add_argument(
-        "--round-trip-ms", type=DELAY_MS, default=2, help="between members (default: %(default)s)"
-    )
-
-
-def on_disk(command: str, fsync_ms: float, folder: str) -> str:
-    """Return the command that runs `command` on the disk of `--fsync-ms`."""
-    if not fsync_ms:
-        return command
-    return f"{shlex.join(SlowDisk(Path(folder, 'fsync'), fsync_ms / 1000).command())} {command}"
-
-
-def compare(
-    parser: argparse.ArgumentParser,
-    measure_one: Callable[[Path, str, Certificates, argparse.Namespace], Figures],
-    fsync_ms: float = 0,
-) -> None:
-    """Measure the chosen servers in alternating rounds, and print the table."""
-    add_disk_flag(parser, fsync_ms)
-    add_round_flags(parser)
-    chosen = parser.parse_args()
-    commands = commands_of(chosen.servers, parser)
-    program = build()
-    with certificates(with_rsa=True) as certs, tempfile.TemporaryDirectory() as folder:
-        slowed = {name: on_disk(commands[name], chosen.fsync_ms, folder) for name in commands}
-
-        def measure_round(names: list[str]) -> dict[str, Figures]:
-            return {name: measure_one(program, slowed[name], certs, chosen) for name in names}
-
-        run_rounds(commands, chosen, measure_round)
+def add_load_flags(parser: argparse.ArgumentParser, seconds: float, round_trip_ms: float) -> None:
+    add = parser.add_argument
+    about = "of one load (default: %(default)s)"
+    add("--seconds", type=between(0.5, 600.0), default=seconds, help=about)
+    about = "between members (default: %(default)s)"
+    add("--round-trip-ms", type=DELAY_MS, default=round_trip_ms, help=about)
 
 
 def main() -> None:
     parser = argparse.ArgumentParser(prog="python -m bench.production", description=__doc__)
-    parser.add_argument("servers", nargs="*", metavar="NAME[=COMMAND]", default=list(SERVERS))
-    parser.add_argument("--seconds", type=between(0.5, 600.0), default=4, help="of each load")
-    parser.add_argument("--failover", action=argparse.BooleanOptionalAction, default=True)
-    add_network_flag(parser)
-    compare(parser, measure, fsync_ms=2)
+    add = parser.add_argument
+    add("servers", nargs="*", metavar="NAME[=COMMAND]", default=list(SERVERS))
+    about = f"each {Load.SYNTAX} (default: %(default)s)"
+    add("--loads", type=Load.parse_all, default="96@100,96@500,96,960", help=about)
+    about = "of each server, with each load, in a round (default: %(default)s)"
+    add("--turns", type=between(1, 1000), default=2, help=about)
+    add("--failover", action=argparse.BooleanOptionalAction, default=True)
+    add_load_flags(parser, seconds=2, round_trip_ms=2)
+    compare_together(parser, measure_round, fsync_ms=2)
 
 
 if __name__ == "__main__":

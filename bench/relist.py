@@ -22,8 +22,9 @@ from tests.support.waiting import wait_until
 
 from bench.arguments import SERVERS, between, run
 from bench.loadgen import load
-from bench.production import Members, compare, new_server
+from bench.members import ALL, cpu_us, new_server
 from bench.results import Figures
+from bench.rounds import compare
 
 STREAMS = "3 RangeStreams"
 PHASES: dict[str, dict[str, object]] = {
@@ -71,8 +72,7 @@ def anonymous_mib(pids: list[int]) -> float:
 def cpu_s(server: Server) -> tuple[float, float]:
     """Return the CPU time of the server, and that of the load generators that have ended."""
     times = os.times()
-    server_us = sum(Members([server], [], {}, []).thread_cpu_us().values())
-    return server_us / 1e6, times.children_user + times.children_system
+    return cpu_us(server)[ALL] / 1e6, times.children_user + times.children_system
 
 
 def run_phase(program: Path, server: Server, flags: dict[str, object]) -> Figures:

@@ -20,9 +20,10 @@ from tests.support.servers import Server, is_healthy
 from tests.support.waiting import wait_until
 
 from bench.arguments import between, run
-from bench.production import compare, new_server
+from bench.members import new_server
 from bench.relist import cpu_s
 from bench.results import Figures
+from bench.rounds import compare
 from kvorum.client import Client, Watcher, op_put, prefix_range
 
 HISTORIES = {"240 MB of 4 kB values": (60_000, 4_000), "50 MB of 200 B values": (250_000, 200)}

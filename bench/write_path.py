@@ -21,7 +21,9 @@ from typing import Any
 
 from bench.arguments import between, run
 from bench.loadgen import build, load
-from bench.production import add_disk_flag, add_network_flag, on_disk, three_members
+from bench.members import on_disk, three_members
+from bench.production import CLIENTS, add_load_flags
+from bench.rounds import add_disk_flag
 from bench.secured import certificates
 from kvorum.raft import RawNode
 from kvorum.raft.log import RaftLog
@@ -109,20 +111,18 @@ def steps_of(origin: Times, leader: Times, members: list[Times]) -> list[float]:
 def main() -> None:
     parser = argparse.ArgumentParser(prog="python -m bench.write_path", description=__doc__)
     add_disk_flag(parser, 2)
-    add_network_flag(parser)
+    add_load_flags(parser, seconds=8, round_trip_ms=2)
     parser.add_argument(
         "--rate", type=between(0, 100_000), default=500, help="requests/s; 0: a closed loop"
     )
-    parser.add_argument("--seconds", type=between(2 * LAST_S, 600.0), default=8)
     chosen, program = parser.parse_args(), build()
     with certificates(with_rsa=True) as certs, tempfile.TemporaryDirectory() as folder:
         traced = shlex.join([sys.executable, "-m", "bench.write_path", "member", folder])
         command = on_disk(traced, chosen.fsync_ms, folder)
-        with three_members(program, command, certs, chosen.round_trip_ms) as members:
-            targets = ",".join(server.target for server in members.servers)
+        with three_members(command, certs, chosen.round_trip_ms) as members:
             flags = {"rate": chosen.rate, "seconds": chosen.seconds, **members.client_flags}
             began_s = time.monotonic()
-            seen = load(program, "kubernetes", targets, **flags)["extra"]
+            seen = load(program, "kubernetes", members.targets, clients=CLIENTS, **flags)["extra"]
             leader = members.leader()
         records = [read_times(Path(folder, server.name)) for server in members.servers]
     columns = []

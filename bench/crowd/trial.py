@@ -17,7 +17,7 @@ from tests.support.waiting import wait_until
 from bench.crowd.clients import Crowd
 from bench.crowd.resources import Meter, accepted_connections, cpu_s, metered
 from bench.loadgen import interactive, load
-from bench.production import Members, three_members
+from bench.members import Members, three_members
 from bench.results import Figures
 
 
@@ -117,7 +117,7 @@ def new_trial(
             folder = stack.enter_context(tempfile.TemporaryDirectory())
             disk = SlowDisk(Path(folder, "fsync"), fsync_ms / 1000)
             command = f"{shlex.join(disk.command())} {command}"
-        members = stack.enter_context(three_members(program, command, certs, round_trip_ms))
+        members = stack.enter_context(three_members(command, certs, round_trip_ms))
         meters = [stack.enter_context(metered(server, cores)) for server in members.servers]
         yield Trial(program, members, meters, disk, timeout_s, stack)
         for server in members.servers:

@@ -105,11 +105,9 @@ func (d *deliveries) await(count int) []time.Duration {
 }
 
 func compactPeriodically(ctx context.Context, client *clientv3.Client, revision *atomic.Int64) {
-	var previous int64
+	previous := revision.Load()
 	for range time.Tick(compactionInterval) {
-		if previous != 0 {
-			client.Compact(ctx, previous)
-		}
+		client.Compact(ctx, previous)
 		previous = revision.Load()
 	}
 }
@@ -121,6 +119,7 @@ func runKubernetes(ctx context.Context, args []string) (*report, error) {
 	flags.Parse(args)
 	endpoints := strings.Split(c.endpoint, ",")
 	var events deliveries
+	var revision atomic.Int64
 	var clients []*clientv3.Client
 	for server := range apiServers {
 		own, closeAll, err := connect(endpoints[server%len(endpoints)], len(resources))
@@ -131,12 +130,12 @@ func runKubernetes(ctx context.Context, args []string) (*report, error) {
 		for n, client := range own {
 			watch := client.Watch(clientv3.WithRequireLeader(ctx), "/registry/"+resources[n].name+"/",
 				clientv3.WithPrefix(), clientv3.WithPrevKV(), clientv3.WithProgressNotify(), clientv3.WithCreatedNotify())
-			<-watch
+			// So a short load has a compaction too, which removes the history of the load before.
+			revision.Store((<-watch).Header.Revision)
 			go events.follow(watch)
 		}
 		clients = append(clients, own...)
 	}
-	var revision atomic.Int64
 	go compactPeriodically(ctx, clients[0], &revision)
 	began := time.Now()
 	controllers := make([]controller, c.clients)

@@ -17,7 +17,7 @@ from typing import Any, Self
 from tests.support.servers import Server, descendants, free_port, is_healthy
 from tests.support.waiting import wait_until
 
-from bench.production import new_server
+from bench.members import new_server
 from bench.survey.calls import TIMEOUT_S, Calls
 from kvorum.errors import CorruptionError
 from kvorum.mvcc.revision import main_of
