@@ -24,6 +24,9 @@ from kvorum.proto.versions import parse_version
 
 FORMAT: Final = 2
 """Format 1 has no digest of the keys, and keeps the entries of verified restarts."""
+RESTART_KIND: Final = ""
+"""Upgrades and migrations share one journal, whose file name has no suffix."""
+UNKNOWN_CLUSTER_ID: Final = 0
 _PREFIX: Final = "kvorum-journal-"
 
 
@@ -145,8 +148,8 @@ def open_journal(
     """Return a cluster's journal, or an empty one. It creates no file.
 
     Args:
-        kind: the operation; empty for a restart.
-        cluster_id: 0 if the cluster is unreachable.
+        kind: the operation, or `RESTART_KIND`.
+        cluster_id: `UNKNOWN_CLUSTER_ID` if the cluster is unreachable.
         urls: a journal with any of these also counts as the cluster's, because a cluster that has
             lost its data may come back with another ID. Pass the URLs that the members advertise.
             Pass the client's endpoints only if the cluster is unreachable: an endpoint may be a

@@ -77,11 +77,22 @@ def _split(old: str, new: str, depth: int) -> Iterator[Run]:
 
 
 def _find_anchor(old: str, new: str) -> tuple[int, int] | None:
-    """Return where both have the same text. In a repetitive one, that is the nearest place."""
+    """Return the offsets in `old` and in `new` of a passage that both have; None if none is found.
+
+    It tries a few passages of `old`, the long ones first.
+    """
     for size, place in product(ANCHOR_CHARS, ANCHOR_PLACES):
         if size <= len(old):
             at = int((len(old) - size) * place)
-            anchor = old[at : at + size]
-            if found := {new.find(anchor, at), new.rfind(anchor, 0, at + size)} - {-1}:
-                return at, min((abs(other - at), other) for other in found)[1]
+            new_at = _find_nearest(new, old[at : at + size], at)
+            if new_at is not None:
+                return at, new_at
     return None
+
+
+def _find_nearest(text: str, passage: str, offset: int) -> int | None:
+    """Return the start of the occurrence nearest to `offset`, as a repetitive text has many."""
+    before = text.rfind(passage, 0, offset + len(passage))
+    after = text.find(passage, offset)
+    starts = [start for start in (before, after) if start != -1]
+    return min(starts, key=lambda start: abs(start - offset), default=None)

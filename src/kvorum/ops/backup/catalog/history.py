@@ -55,9 +55,14 @@ def _precedes(earlier: Backup, later: Backup) -> bool:
 
 
 def _was_recorded_beside(behind: Lineage, ahead: Lineage) -> bool:
-    """Return whether its last segment came when `ahead` was further, or had its own service."""
-    last = max(behind.last_segments, key=lambda segment: segment.last, default=None)
-    return last is not None and any(
-        backup.time_ms < last.end_ms and (backup.revision > last.last or backup.segments)
-        for backup in ahead.backups
-    )
+    """Return whether `behind` went on storing segments after `ahead` had taken over.
+
+    In one history, the lineage that is behind falls silent when the other begins.
+    """
+    last_segment = max(behind.last_segments, key=lambda segment: segment.last, default=None)
+    if last_segment is None:
+        return False
+    earlier = [backup for backup in ahead.backups if backup.time_ms < last_segment.end_ms]
+    had_later_revision = any(backup.revision > last_segment.last for backup in earlier)
+    had_own_service = any(backup.segments for backup in earlier)
+    return had_later_revision or had_own_service
