@@ -134,7 +134,7 @@ test-compiled: $(INTEGRATION_TOOLS)  ## the tests of the compiled packages, on t
 	$(MAKE) test COMPILED=$(or $(COMPILED),1) \
 		TESTS="--tier=fast --tier=integration -m '($(COMPILED_MARKS)) and not pure' $(COMPILED_TESTS)"
 
-test-node: $(VENV)/.interop $(NODE)/disk.img $(call IMAGE,3.6) .stock/helm/.done  ## docs/kubernetes.md and the chart on a kubeadm node in a virtual machine (as root on Debian)
+test-node: $(VENV)/.interop $(NODE)/disk.img $(call IMAGE,3.6) .stock/helm/.done  ## docs/operate/kubernetes/ and the chart on a kubeadm node in a virtual machine (as root on Debian)
 	$(SUMS)
 	$(SEEDED) --tier=node --capture=no tests/node
 

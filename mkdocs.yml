@@ -53,54 +53,129 @@ not_in_nav: /repository/
 nav:
   - Overview: README.md
   - Start:
-      - install.md
-      - quickstart.md
-      - concepts.md
-      - migrating.md
-      - kubernetes.md
-      - helm-from-bitnami.md
-  - Set up:
-      - clusters.md
-      - sizing.md
-      - security.md
-      - deploying.md
-      - helm.md
-      - proxies.md
+      - start/install.md
+      - start/quickstart.md
+      - start/concepts.md
+      - start/connect.md
   - Operate:
-      - console.md
-      - backups.md
-      - disaster-recovery.md
-      - helm-recovery.md
-      - maintenance.md
-      - upgrading.md
-      - monitoring.md
-      - troubleshooting.md
-      - leaked-keys.md
-      - keys.md
+      - In an outage:
+          - operate/troubleshooting.md
+          - operate/doctor.md
+          - operate/slow-requests.md
+          - operate/nospace.md
+          - operate/corrupt-alarm.md
+          - operate/replace-member.md
+          - operate/recover-quorum.md
+          - operate/restore-cluster.md
+          - operate/restore-under-kubernetes.md
+          - operate/rescue.md
+      - Undo a mistake:
+          - operate/undelete.md
+          - operate/roll-back.md
+          - operate/keys-from-backups.md
+          - operate/point-in-time.md
+          - operate/restore-namespace.md
+          - operate/who-deleted.md
+      - Set up:
+          - operate/bootstrap.md
+          - operate/mtls.md
+          - operate/systemd.md
+          - operate/static-pods.md
+          - operate/migrate.md
+          - operate/migrate-back.md
+          - operate/alerts.md
+          - operate/console.md
+          - operate/run-proxy.md
+      - Back up:
+          - operate/back-up.md
+          - operate/encrypt-backups.md
+          - operate/save-snapshot.md
+          - operate/drill.md
+          - operate/export-keys.md
+      - Maintain:
+          - operate/add-member.md
+          - operate/change-address.md
+          - operate/space-usage.md
+          - operate/defragment.md
+          - operate/upgrade-kvorum.md
+          - operate/upgrade-etcd.md
+          - operate/downgrade.md
+      - Secure:
+          - operate/rbac.md
+          - operate/renew-certificates.md
+          - operate/revoke-certificate.md
+          - operate/rotate-ca.md
+          - operate/leaked-ca-key.md
+          - operate/peer-tls.md
+      - The etcd of Kubernetes:
+          - operate/kubernetes/migrate.md
+          - operate/kubernetes/back-up.md
+          - operate/kubernetes/restore.md
+          - operate/kubernetes/upgrade.md
+          - operate/kubernetes/revoke-certificate.md
+          - operate/kubernetes/external-etcd.md
+      - With the Helm chart:
+          - operate/helm/not-ready.md
+          - operate/helm/install.md
+          - operate/helm/password.md
+          - operate/helm/scale.md
+          - operate/helm/upgrade.md
+          - operate/helm/enlarge-volumes.md
+          - operate/helm/replace-volume.md
+          - operate/helm/back-up.md
+          - operate/helm/restore.md
+          - operate/helm/recover-quorum.md
+          - operate/helm/recover-volumes.md
+          - operate/helm/copy-namespace.md
+          - operate/helm/replace-ca.md
+          - operate/helm/from-bitnami.md
   - Program:
-      - guide.md
-      - testing.md
-      - client.md
-      - embedding.md
+      - program/guide.md
+      - program/testing.md
+      - program/client.md
+      - program/embedding.md
+      - program/from-python-etcd3.md
       - repository/examples/README.md
-      - api.md
   - Reference:
-      - configuration.md
-      - commands.md
-      - exit-codes.md
-      - etcdctl.md
-      - metrics.md
-      - durability.md
-      - limits.md
-      - differences.md
-      - compatibility.md
-      - repository/CHANGELOG.md
-  - Development:
+      - Flags and commands:
+          - reference/configuration.md
+          - reference/commands.md
+          - reference/exit-codes.md
+          - reference/etcdctl.md
+      - Data:
+          - reference/backups.md
+          - reference/restores.md
+          - reference/keys.md
+          - reference/maintenance.md
+          - reference/durability.md
+      - Running a cluster:
+          - reference/sizing.md
+          - reference/limits.md
+          - reference/membership.md
+          - reference/security.md
+          - reference/monitoring.md
+          - reference/metrics.md
+          - reference/console.md
+          - reference/proxies.md
+      - Deployment:
+          - reference/deployment.md
+          - reference/restarts.md
+          - reference/migration.md
+          - reference/kubeadm.md
+          - reference/helm-chart.md
+      - Python:
+          - reference/python-client.md
+          - reference/api.md
+      - Versions:
+          - reference/differences.md
+          - reference/compatibility.md
+          - repository/CHANGELOG.md
+  - Internals:
       - repository/CONTRIBUTING.md
       - repository/tests/README.md
       - internals/releasing.md
       - repository/SECURITY.md
-      - Internals:
+      - Design:
           - internals/architecture.md
           - internals/wal.md
           - internals/database.md

@@ -1,4 +1,4 @@
-"""A model of a Kubernetes cluster's writes, with the rates and sizes of docs/sizing.md."""
+"""A model of a Kubernetes cluster's writes, with the inputs of docs/reference/sizing.md."""
 
 from collections import deque
 from collections.abc import Iterator

@@ -1,6 +1,6 @@
 #!/bin/sh
 # Save one encrypted snapshot into the directory $1, and keep the newest 24 (ETCD_BACKUP_KEEP).
-# That directory never holds an unencrypted file. `kvorum backup` does more: docs/backups.md.
+# That directory never holds an unencrypted file. For more, see docs/operate/back-up.md.
 #
 # Create the key once, and keep a copy away from the backups:
 #     openssl rand -hex -out /etc/etcd/backup.key 32

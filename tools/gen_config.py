@@ -1,4 +1,4 @@
-"""Generate the tables in docs/configuration.md from the fields of `Config`.
+"""Generate the tables in docs/reference/configuration.md from the fields of `Config`.
 
 python tools/gen_config.py            write them
 python tools/gen_config.py --check    exit 1 if the page differs from what would be written
@@ -19,7 +19,7 @@ from kvorum.config.retired import RETIRED, RETIRED_VALUES  # noqa: E402
 from kvorum.option import Section  # noqa: E402
 from kvorum.proto.flag_versions import FLAG_VALUES, removed_in  # noqa: E402
 
-PAGE = ROOT / "docs" / "configuration.md"
+PAGE = ROOT / "docs" / "reference" / "configuration.md"
 BEGIN, END = "<!-- tables: tools/gen_config.py -->", "<!-- end of the tables -->"
 
 

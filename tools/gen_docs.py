@@ -25,8 +25,9 @@ from kvorum.client import Client  # noqa: E402
 
 DOCS = ROOT / "docs"
 LINK = re.compile(r"\]\((?!\w+:)([^)#\s]+)(#[^)]*)?\)")
-API_PAGE = DOCS / "api.md"
-GENERATED_PAGES = {API_PAGE, DOCS / "commands.md", DOCS / "metrics.md"}
+MANUAL = [DOCS / part for part in ("start", "operate", "program", "reference")]
+API_PAGE = DOCS / "reference/api.md"
+GENERATED_PAGES = {API_PAGE, DOCS / "reference/commands.md", DOCS / "reference/metrics.md"}
 LOW_SEARCH_BOOST = 0.2
 CODE_BLOCK = re.compile(r'<div class="highlight">(.*?)</div>', re.DOTALL)
 COMMAND = re.compile(r"^\$ ((?:.*\\\n)*.*)", re.MULTILINE)
@@ -119,7 +120,7 @@ def on_page_markdown(markdown: str, page: Page, **_: object) -> str:
     if not source.exists():  # a source file, shown as a page
         page.meta["search"] = {"exclude": True}
         return markdown
-    if source.parent != DOCS or source in GENERATED_PAGES:
+    if source in GENERATED_PAGES or not any(map(source.is_relative_to, MANUAL)):
         # The manual ranks above internals and generated references.
         page.meta["search"] = {"boost": LOW_SEARCH_BOOST}
 

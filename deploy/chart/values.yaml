@@ -1,4 +1,4 @@
-# docs/helm.md and docs/helm-recovery.md have the procedures.
+# docs/operate/helm/ has the procedures, and docs/reference/helm-chart.md the rules.
 # values.schema.json rejects any key that is not here.
 
 # Choose these two at install: other names mean other claims, and so another cluster.
@@ -62,7 +62,7 @@ networkPolicy:
 serviceAccount:
   annotations: {}
 
-# Kubernetes does not let an upgrade change these. For the size, docs/helm.md has a procedure.
+# Kubernetes does not let an upgrade change these. For the size, see docs/operate/helm/enlarge-volumes.md.
 persistence:
   size: 8Gi
   storageClass: ""

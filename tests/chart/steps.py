@@ -132,7 +132,7 @@ def create_backup_claim(operator):
 
 def back_up(operator):
     create_backup_claim(operator)
-    operator.follow("Back up")
+    operator.follow("Back up a release")
 
 
 def copy_namespace(original, copy, volumes):

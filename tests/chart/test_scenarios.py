@@ -1,4 +1,4 @@
-"""docs/helm*.md, and the failures that the chart must survive, under steady writes.
+"""docs/operate/helm/, and the failures that the chart must survive, under steady writes.
 
 The times that are printed (`pytest -rP`) are the page's figures. No test depends on them.
 """
@@ -98,14 +98,14 @@ def test_rolling_update_and_drain_fail_no_write_and_change_no_member(operator, m
     secrets = "kubectl get secrets etcd-ca etcd-member etcd-client --output=yaml | sha256sum"
     before, certificates, writes = voters(operator), operator.run(secrets), Writes(operator)
     # DNS lags behind a Pod's new address. A leader that has not reached either of the new Pods yet
-    # cannot transfer the leadership, and the election may fail a write (docs/helm.md, "Upgrade").
+    # cannot transfer the leadership, and the election may fail a write (operate/helm/upgrade.md).
     monkeypatch.setattr(operator.kubelet, "readiness_gate", lambda: are_connected(operator))
     # kube-proxy lags too, and each dial that it sends to a Pod that is gone has to time out.
     operator.wait(lambda: not is_unrouted(operator.pod("etcd-0")))
     monkeypatch.setattr(operator.kubelet, "teardown_gate", is_unrouted)
     operator.wait(lambda: are_connected(operator))
     old_pods = [operator.pod(f"etcd-{ordinal}") for ordinal in range(3)]
-    operator.follow("Upgrade")
+    operator.follow("Upgrade a release")
     assert any("leadership transfer finished" in pod.log for pod in old_pods)
     assert '"quota-backend-bytes":4294967296' in operator.pod("etcd-0").log
 
@@ -133,7 +133,7 @@ def test_scaling_from_1_to_3_to_5_to_3(operator):
     operator.run(f"helm install etcd deploy/chart --set replicaCount=1 && {ROLLOUT}")
     before, writes = voters(operator), Writes(operator)
     scale(operator, 3)
-    operator.follow("Scale")
+    operator.follow("Scale a release")
     writes.assert_kept()
     assert changed(before, voters(operator)) == {"etcd-1", "etcd-2"}
     assert [pod.name for pod in operator.pods].count("etcd-0") == 1

@@ -1,4 +1,4 @@
-"""docs/configuration.md holds every flag, gate and older name, as the program knows them."""
+"""The configuration page holds every flag, gate and older name, as the program knows them."""
 
 from pathlib import Path
 
@@ -7,7 +7,7 @@ from kvorum.config.gates import GATES
 from tests.support.programs import run_python
 
 ROOT = Path(__file__).parents[2]
-PAGE = ROOT / "docs" / "configuration.md"
+PAGE = ROOT / "docs" / "reference" / "configuration.md"
 
 
 def test_the_page_is_what_the_table_of_flags_says() -> None:

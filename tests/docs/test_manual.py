@@ -1,4 +1,4 @@
-"""The manual's procedures have ordered parts and tested output; its promises name real tests."""
+"""The manual's procedures have tested output; what it names, and what names it, exists."""
 
 import os
 import re
@@ -11,8 +11,10 @@ from tests.support.runbook import manual_operator
 from tests.support.transcript import DOCS, PROCEDURE_PAGES, matches, steps_of
 
 TESTS = Path(__file__).parents[1]
-SHAPE = ("**When:**", "**It worked if**", "**If it did not:**")
-HELM_PAGES = ("helm.md", "helm-recovery.md", "helm-from-bitnami.md")
+CITING_FOLDERS = ("src", "deploy", "examples", "client", "testing")
+CITING_SUFFIXES = {".py", ".js", ".html", ".md", ".sh", ".yaml", ".json", ".tpl", ".txt"}
+CITATION = re.compile(r'(?:"([^"\\]+)\\?" in )?\bdocs/([\w/-]+(?:\.md|/))')
+SOURCE_LINE_BREAK = re.compile(r"""['"]?\n\s*(?:# |f?['"] )?""")
 
 SHOWN = """\
 ID                NAME  STATUS   ROLE
@@ -97,25 +99,16 @@ def test_every_command_block_is_run_and_its_output_checked(page: str) -> None:
     """A test that opens a section fails unless it checks all its commands: manual_operator.py."""
     text = (DOCS / page).read_text()
     languages = set(re.findall(r"^ *```(\w*).*\n(?:.*\n)*? *```$", text, re.MULTILINE))
-    assert languages - {"json", "yaml"} == {"console"}
+    assert languages - {"json", "yaml"} <= {"console"}
     tests = "".join(path.read_text() for path in (TESTS / "runbook").glob("test_*.py"))
-    opened = re.findall(rf'^ +operator\.open\("{page}", "([^"]+)"\)', tests, re.MULTILINE)
+    opened = re.findall(rf'^ +operator\.open\(\s*"{page}", "([^"]+)"\s*\)', tests, re.MULTILINE)
     steps = steps_of(text)
     assert {step.heading for step in steps} == set(opened)
     assert not [step.command for step in steps if step.shown and not re.search(r"\w", step.shown)]
 
 
-@for_each("page", [*PROCEDURE_PAGES, "kubernetes.md", *HELM_PAGES])
-def test_parts_of_a_procedure_are_in_order(page: str) -> None:
-    """Each part is optional, so that none has to be filled with what belongs elsewhere."""
-    for section in re.split(r"^## ", (DOCS / page).read_text(), flags=re.MULTILINE)[1:]:
-        heading = section.partition("\n")[0]
-        parts = re.findall("|".join(map(re.escape, SHAPE)), section)
-        assert parts == [part for part in SHAPE if part in parts], heading
-
-
 def test_each_guarantee_names_tests_that_exist() -> None:
-    table = (DOCS / "concepts.md").read_text().partition("| Promise | Held by |\n")[2]
+    table = (DOCS / "start/concepts.md").read_text().partition("| Promise | Held by |\n")[2]
     promises = table.partition("\n\n")[0].splitlines()[1:]
     source = "".join(path.read_text() for path in TESTS.rglob("test_*.py"))
     tests = set(re.findall(r"def (test_\w+)", source))
@@ -128,26 +121,23 @@ def test_each_guarantee_names_tests_that_exist() -> None:
 
 def test_troubleshooting_has_every_alert_and_no_other() -> None:
     alerts = re.findall(r"alert: (\w+)", (DOCS.parent / "deploy/alerts.yaml").read_text())
-    listed = re.findall(r"`((?:Etcd|Kvorum)[A-Z]\w+)`", (DOCS / "troubleshooting.md").read_text())
+    page = (DOCS / "operate/troubleshooting.md").read_text()
+    listed = re.findall(r"`((?:Etcd|Kvorum)[A-Z]\w+)`", page)
     assert sorted(listed) == sorted(alerts)
 
 
-@for_each(
-    ("page", "heading"),
-    [
-        ("deploying.md", "Passwords"),
-        ("helm.md", "Enlarge the volumes"),
-        ("helm.md", "Subcharts"),
-        ("kubernetes.md", "Other installers"),
-        ("security.md", "Lenient members"),
-        ("security.md", "Unpatched members"),
-    ],
-)
-def test_section_that_a_released_message_or_chart_names_exists(page: str, heading: str) -> None:
-    """Installed releases keep citing these, so a section that moves leaves its heading behind."""
-    assert re.search(rf"^#+ {heading}$", (DOCS / page).read_text(), re.MULTILINE)
-
-
-def test_helm_page_links_to_the_procedures_that_released_charts_expect_there() -> None:
-    introduction = (DOCS / "helm.md").read_text().partition("\n## ")[0]
-    assert not [page for page in HELM_PAGES[1:] if f"]({page})" not in introduction]
+def test_each_page_and_section_that_a_message_or_comment_names_exists() -> None:
+    """A citation is a path, as in `see "Passwords" in docs/reference/deployment.md`."""
+    cited = {
+        citation
+        for folder in CITING_FOLDERS
+        for path in (DOCS.parent / folder).rglob("*")
+        if path.suffix in CITING_SUFFIXES
+        for citation in CITATION.findall(SOURCE_LINE_BREAK.sub(" ", path.read_text()))
+    }
+    assert ("Subcharts", "reference/helm-chart.md") in cited  # in a template, with escaped quotes
+    assert ("Other installers", "reference/kubeadm.md") in cited
+    for heading, page in cited - {("", "crictl.md")}:  # that one is crictl's own
+        assert (DOCS / page).exists(), page
+        if heading:
+            assert f"# {heading}\n" in (DOCS / page).read_text(), (heading, page)

@@ -17,7 +17,7 @@ INTERNALS = sorted((ROOT / "docs" / "internals").glob("*.md"))
 
 @pytest.mark.slow
 def test_the_programs_of_the_readme_and_the_embedding_page_run(tmp_path: Path) -> None:
-    text = "".join((ROOT / page).read_text() for page in ("README.md", "docs/embedding.md"))
+    text = "".join((ROOT / page).read_text() for page in ("README.md", "docs/program/embedding.md"))
     client, test, embedding = re.findall(r"```python\n(.*?)```", text, re.DOTALL)
     with start_server() as server:
         assert output_of(client, tmp_path, ETCDCTL_ENDPOINTS=server.client_url) == "hello\n"

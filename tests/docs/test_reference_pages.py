@@ -1,4 +1,4 @@
-"""docs/commands.md and docs/metrics.md are what tools/gen_references.py generates."""
+"""The references of the commands and the metrics are what tools/gen_references.py generates."""
 
 import shutil
 import subprocess
@@ -11,7 +11,7 @@ from tests.support.programs import run_program
 
 ROOT = Path(__file__).parents[2]
 TOOL = "tools/gen_references.py"
-PAGES = ("docs/commands.md", "docs/metrics.md")
+PAGES = ("docs/reference/commands.md", "docs/reference/metrics.md")
 
 
 def check(root: Path) -> subprocess.CompletedProcess[str]:
@@ -32,7 +32,7 @@ def test_reference_pages_are_up_to_date() -> None:
 def test_check_reports_outdated_page_and_leaves_it(tmp_path: Path) -> None:
     page = PAGES[-1]
     for name in (TOOL, *PAGES):
-        (tmp_path / name).parent.mkdir(exist_ok=True)
+        (tmp_path / name).parent.mkdir(parents=True, exist_ok=True)
         shutil.copy(ROOT / name, tmp_path / name)
     (tmp_path / page).write_text("outdated\n")
     done = check(tmp_path)

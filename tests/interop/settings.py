@@ -19,7 +19,7 @@ from tests.support.stock import require_stock
 
 START_S_MAX = 30
 _STARTED = ("now serving peer/client/metrics", "ready to serve client requests")
-_PAGE = (Path(__file__).parents[2] / "docs" / "configuration.md").read_text(encoding="utf-8")
+_PAGE = (Path(__file__).parents[2] / "docs/reference/configuration.md").read_text(encoding="utf-8")
 STRICTER = _PAGE.partition("## Stricter than etcd")[2].partition("\n## ")[0]
 
 

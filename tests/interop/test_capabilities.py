@@ -85,7 +85,7 @@ def newer_requests(random, requests, name="other"):
 def add_users(member, random):
     """Before any lease exists: old stock denies its own revoke when a new user overtakes it.
 
-    docs/differences.md lists that divergence under "Mixed clusters".
+    docs/reference/differences.md lists that divergence under "Mixed clusters".
     """
     root = member.login("root")
     for number in range(30):

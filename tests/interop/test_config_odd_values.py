@@ -26,7 +26,7 @@ NOT_COMPARED = ("name", "initial-cluster", "log-outputs", "auto-compaction-mode"
 
 
 def documented(kind):
-    """The values of `ODD` that docs/configuration.md lets Kvorum rewrite, and to what."""
+    """The values of `ODD` that docs/reference/configuration.md lets Kvorum rewrite, and to what."""
     if kind in {Kind.STRINGS, Kind.ENDPOINTS}:
         return [(text, [text]) for text in ("0", "00", "300", "-300", "300 s")]
     if kind in NUMBERS:

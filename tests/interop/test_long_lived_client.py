@@ -149,7 +149,7 @@ def test_long_lived_go_client_sees_the_same_as_on_stock(
 
         # The same password again ends the tokens too, and the program can still log in.
         as_root(cluster, "UserChangePassword", name="app", password=PASSWORD)
-        # The one difference (docs/differences.md): on Kvorum a JWT is then invalid, not just stale.
+        # The one documented difference: on Kvorum a JWT is then invalid, not just stale.
         ended = STALE if is_jwt and not is_kvorum(kind) else INVALID
         apps.expect_working("password change", new_watch=ended)
 

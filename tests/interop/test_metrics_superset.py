@@ -40,7 +40,7 @@ WITHOUT_MEANING = {
         "other_sys_bytes",
     )
 }
-"""Figures of Go's memory manager that Python's has nothing of; see docs/monitoring.md."""
+"""Figures of Go's memory manager that Python's lacks; see docs/reference/differences.md."""
 
 EQUAL_VALUES = (
     "etcd_cluster_version",

@@ -26,7 +26,7 @@ GRANTS = {
     "other": {b"a": "READWRITE", b"s": "READWRITE"},
 }
 OLD_STOCK = "stock3.5.1"
-"""Beside it, the cases that docs/differences.md lists under "Mixed clusters" are left out."""
+"""Beside it, the cases that the manual lists under "Mixed clusters" are left out."""
 DENIAL = "denied a transaction that unpatched members apply"
 
 

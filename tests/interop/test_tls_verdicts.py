@@ -31,7 +31,7 @@ CONNECTIONS_MAX = 10
 """This many that end without an alert or a request count as a rejection."""
 ALLOWED_HOSTS = ("pod.store", "pod.store.", "db_1.store.test", "POD.store", "p*.store", "-a.store")
 DOCUMENTED_REFUSALS = ("it has no subjectAltName",)
-"""Of files with which stock works. See "Certificate errors" in docs/troubleshooting.md."""
+"""Of files with which stock works. See "Certificate errors" in docs/operate/troubleshooting.md."""
 
 
 class Batch:

@@ -1,4 +1,4 @@
-"""docs/kubernetes.md from start to end: three members with mutual TLS below a control plane."""
+"""docs/operate/kubernetes/ from start to end: three members with mTLS below a control plane."""
 
 import json
 import os

@@ -1,4 +1,4 @@
-"""docs/helm.md under the real kubelet, with the release's image: install, and lose a volume.
+"""The chart's pages under the real kubelet, with the release's image: install, and lose a volume.
 
 This covers what tests/chart/ cannot: the image, `fsGroup`, seccomp, Secret mounts and `exec`.
 """
@@ -9,10 +9,9 @@ import tarfile
 import pytest
 
 from tests.node.test_procedures import CONFIGURATION, Node
-from tests.support.chart.cluster import COREFILE, PAGE
+from tests.support.chart.cluster import COREFILE, documented_steps
 from tests.support.release.containers import ROOT, require_image
 from tests.support.stock import require_helm
-from tests.support.transcript import steps_of
 
 pytestmark = pytest.mark.node
 
@@ -71,7 +70,7 @@ def prepare(node, work):
 
 
 def follow(node, heading):
-    steps = [step for step in steps_of(PAGE.read_text()) if step.heading == heading]
+    steps = [step for step in documented_steps() if step.heading == heading]
     assert steps
     for step in steps:
         node.run(step.command)

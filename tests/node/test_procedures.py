@@ -1,4 +1,4 @@
-"""docs/kubernetes.md on a whole kubeadm node, with a release's files, and the output it shows."""
+"""docs/operate/kubernetes/ on a whole kubeadm node, with a release's files, and its output."""
 
 import contextlib
 import json
@@ -23,8 +23,11 @@ from tests.support.transcript import Step, matches, steps_of
 
 pytestmark = pytest.mark.node
 
-PAGE = (ROOT / "docs/kubernetes.md").read_text()
-STEPS = steps_of(PAGE)
+PAGES = "".join(
+    (ROOT / f"docs/operate/kubernetes/{name}.md").read_text()
+    for name in ("migrate", "back-up", "restore", "upgrade")
+)
+STEPS = steps_of(PAGES)
 IMAGE = release_image_name(DEFAULT_SERVER_VERSION)
 KUBECTL = "kubectl --kubeconfig=/etc/kubernetes/admin.conf"
 # The Pods of this test use the host's network, so kube-proxy would only cost time; so would RSA.
@@ -189,8 +192,8 @@ def restore_to_a_revision(node):
     assert "kept" in before
     node.kubectl("delete secret password")
     wait_stored(node, "later")
-    restore, *rest = commands("Restore a backup")
-    titles = {title.start(): title[1] for title in re.finditer(r"\*\*(\d)/7\.", PAGE)}
+    restore, *rest = commands("Restore a kubeadm cluster")
+    titles = {title.start(): title[1] for title in re.finditer(r"\*\*(\d)/7\.", PAGES)}
     steps: dict[str, list[Step]] = {}
     for step in rest:
         number = titles[max(start for start in titles if start < step.span[0])]

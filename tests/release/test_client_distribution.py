@@ -77,7 +77,9 @@ def run(*command, **env):
 
 
 def guide():
-    return "".join(re.findall(r"```python\n(.*?)```", (ROOT / "docs/guide.md").read_text(), re.S))
+    return "".join(
+        re.findall(r"```python\n(.*?)```", (ROOT / "docs/program/guide.md").read_text(), re.S)
+    )
 
 
 def install(environment, *words):
@@ -164,7 +166,7 @@ for call in (lambda: Etcd.from_env(timeout_s=2).get("key"), lambda: client_endpo
 
 @pytest.mark.extended
 def test_documented_project_keeps_its_client_when_uv_removes_the_dev_group(tmp_path):
-    (layout,) = re.findall(r"```toml\n(.*?)```", (ROOT / "docs/install.md").read_text(), re.S)
+    (layout,) = re.findall(r"```toml\n(.*?)```", (ROOT / "docs/start/install.md").read_text(), re.S)
     project = tmp_path / "app"
     project.mkdir()
     (tmp_path / "kvorum").symlink_to(ROOT)

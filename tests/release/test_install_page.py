@@ -1,4 +1,4 @@
-"""The procedures of docs/install.md, with the output that the page shows."""
+"""The procedures of docs/start/install.md, with the output that the page shows."""
 
 import os
 import shutil
@@ -49,7 +49,7 @@ def test_archive(operator: Operator, tmp_path: Path) -> None:
     architecture = archive.name.removesuffix(".tar.gz").rpartition("-")[2]
     operator.places |= {"/opt": str(tmp_path / "opt"), "amd64": architecture}
     del operator.places["/opt/kvorum/bin"]  # which stands for this environment on other pages
-    operator.open("install.md", "Archive")
+    operator.open("start/install.md", "Archive")
     operator.run_rest()
 
 
@@ -86,7 +86,7 @@ def test_container_image(operator: Operator, podman_host: list[str]) -> None:
     operator.places |= {"amd64": architecture, "/var/lib": "/var/lib"}  # the container's
     del operator.variables["ETCDCTL_ENDPOINTS"]
     on_host("podman", "import", "--quiet", ROOT / "build/base.tar", "debian:13-slim")
-    operator.open("install.md", "Container image")
+    operator.open("start/install.md", "Container image")
     while operator.pending:
         operator.run(prefix=podman_host)
     assert on_host("etcdctl", "get", "greeting") == "greeting\nhello\n"
@@ -97,5 +97,5 @@ def test_container_image(operator: Operator, podman_host: list[str]) -> None:
 def test_pip(operator: Operator, heading: str) -> None:
     subprocess.run(["git", "clone", "--quiet", "--shared", ROOT, operator.home], check=True)
     operator.variables["PIP_COMPILE"] = "false"  # most of pip's time, and none of its output
-    operator.open("install.md", heading)
+    operator.open("start/install.md", heading)
     operator.run_rest()

@@ -1,6 +1,6 @@
 """One bucket, `backups`, in the dialects of S3, Google and Azure. It needs no package.
 
-It grants only what docs/backups.md asks for, so any request for the bucket itself is denied. A
+It grants only what the manual asks for, so any request for the bucket itself is denied. A
 listing has one entry per page. Of S3 it knows no multipart upload.
 """
 

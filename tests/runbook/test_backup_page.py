@@ -22,15 +22,15 @@ def test_backup_and_recovery_pages(operator: Operator) -> None:
     operator.places["127.0.0.1:2390"] = f"127.0.0.1:{free_port()}"
     operator.start_cluster()
     operator.put("/config/app", "first")
-    operator.open("backups.md", "Full backup")
+    operator.open("operate/back-up.md", "Full backup")
     operator.run_rest()
     good_time = back_up_a_mistake(operator)
-    operator.open("backups.md", "List and verify")
+    operator.open("operate/back-up.md", "List and verify")
     operator.run_rest()
     restore_to(good_time, operator)
-    operator.open("backups.md", "Encryption")
+    operator.open("operate/encrypt-backups.md", "Encrypt the backups")
     operator.run_rest()
-    operator.open("backups.md", "Snapshots with etcdctl")
+    operator.open("operate/save-snapshot.md", "Save a snapshot file")
     operator.run_rest()
 
     disks = Path(operator.translate("/mnt"))
@@ -40,7 +40,7 @@ def test_backup_and_recovery_pages(operator: Operator) -> None:
         member.kill9()
         member.data_dir.rename(disks / member.name)
     restore_the_cluster(operator)
-    operator.open("disaster-recovery.md", "Restore the etcd of a Kubernetes cluster")
+    operator.open("operate/restore-under-kubernetes.md", "Restore the etcd of a Kubernetes cluster")
     operator.run_rest()
     rehearse(operator)
 
@@ -48,7 +48,7 @@ def test_backup_and_recovery_pages(operator: Operator) -> None:
     with segment.open("r+b") as wal:
         wal.seek(wal.read(1 << 16).index(b"first"))
         wal.write(b"F")
-    operator.open("disaster-recovery.md", "My only copy is damaged")
+    operator.open("operate/rescue.md", "Rescue a damaged last copy")
     operator.run(code=1)
     operator.run()
 
@@ -66,7 +66,7 @@ def back_up_a_mistake(operator: Operator) -> str:
 
         wait_until(is_covered, f"revision {revision} is stored")
 
-    operator.open("backups.md", "Incremental backups")
+    operator.open("operate/back-up.md", "Incremental backups")
     service = operator.begin()
     wait_covered(2)
     operator.put("/config/app", "second")
@@ -80,7 +80,7 @@ def back_up_a_mistake(operator: Operator) -> str:
 
 
 def restore_to(time: str, operator: Operator) -> None:
-    operator.open("backups.md", "Point-in-time restore")
+    operator.open("operate/point-in-time.md", "Copy keys back from a point in time")
     operator.run()
     operator.places[re.search(r"--to-time=(\S+)", operator.pending[0].text)[1]] = time
     operator.run()
@@ -89,7 +89,7 @@ def restore_to(time: str, operator: Operator) -> None:
 
 
 def rehearse(operator: Operator) -> None:
-    operator.open("disaster-recovery.md", "Rehearse a restore")
+    operator.open("operate/drill.md", "Rehearse a restore")
     operator.run()
     operator.run()
     member = operator.begin()
@@ -104,7 +104,7 @@ def rehearse(operator: Operator) -> None:
 
 def restore_the_cluster(operator: Operator) -> None:
     cluster = operator.cluster
-    operator.open("disaster-recovery.md", "Restore a cluster")
+    operator.open("operate/restore-cluster.md", "Restore a cluster")
     operator.run()
     start = operator.pending.pop(0)
     for member in cluster.members:

@@ -1,4 +1,4 @@
-"""The procedures of docs/security.md and docs/leaked-keys.md, with their output."""
+"""The manual's procedures on certificates and users, with their output."""
 
 import json
 import os
@@ -30,7 +30,7 @@ def shell(operator: Operator, script: str, code: int = 0) -> str:
 def secure_a_cluster(operator: Operator) -> None:
     """The members read their files from `pki/`, so a change is distributed at once."""
     operator.places["/etc/etcd"] = str(operator.home / "pki")
-    operator.open("security.md", "Secure a cluster with mTLS")
+    operator.open("operate/mtls.md", "Set up a cluster with mTLS")
     assert sum(not command.text.startswith("export ") for command in operator.pending) == 5
     while not operator.pending[0].text.startswith("etcd "):
         operator.run()
@@ -54,7 +54,7 @@ def test_C1_C2_C4_T8_five_commands_secure_a_cluster(kind: str, operator: Operato
     nobody = "unset ETCDCTL_CERT ETCDCTL_KEY; etcdctl --command-timeout=2s endpoint health"
     assert "unhealthy" in shell(operator, nobody, code=1)
 
-    operator.open("security.md", "Renew certificates")
+    operator.open("operate/renew-certificates.md", "Renew certificates")
     operator.run_rest()
 
     shell(operator, "kvorum pki issue client laptop")
@@ -62,7 +62,7 @@ def test_C1_C2_C4_T8_five_commands_secure_a_cluster(kind: str, operator: Operato
     assert shell(operator, laptop).endswith("OK\n")
     shell(operator, "kvorum pki renew pki/laptop.crt")
     if kind == "kvorum":
-        operator.open("leaked-keys.md", "A client's key")
+        operator.open("operate/revoke-certificate.md", "A client's key")
         operator.run()
         operator.run(code=REJECTED)
     else:  # it rejects the pair with another error
@@ -74,7 +74,7 @@ def test_C1_C2_C4_T8_five_commands_secure_a_cluster(kind: str, operator: Operato
 @pytest.mark.extended
 def test_leaked_keys_of_a_member_and_of_the_ca_are_replaced(operator: Operator) -> None:
     secure_a_cluster(operator)
-    operator.open("leaked-keys.md", "A member's key")
+    operator.open("operate/revoke-certificate.md", "A member's key")
     while operator.pending:
         operator.run(code=REJECTED if "curl" in operator.pending[0].text else 0)
 
@@ -82,7 +82,7 @@ def test_leaked_keys_of_a_member_and_of_the_ca_are_replaced(operator: Operator) 
         return {path.read_bytes() for path in operator.home.glob("pki/*.key")}
 
     before = keys()
-    operator.open("leaked-keys.md", "The CA's key")
+    operator.open("operate/leaked-ca-key.md", "Replace a leaked CA")
     while len(operator.pending) > 1:
         operator.run()
     operator.run(code=REJECTED)
@@ -93,14 +93,15 @@ def test_leaked_keys_of_a_member_and_of_the_ca_are_replaced(operator: Operator) 
 @pytest.mark.extended
 def test_kubeadm_member_rejects_a_revoked_pair_once_it_has_the_flags(operator: Operator) -> None:
     operator.places["/etc/kubernetes"] = f"{operator.root}/etc/kubernetes"
-    for line in shell_blocks("kubernetes.md")[0].splitlines():
+    for line in shell_blocks("reference/kubeadm.md")[0].splitlines():
         shell(operator, line)
-    operator.open("leaked-keys.md", "Under kubeadm")
+    operator.open("operate/kubernetes/revoke-certificate.md", "Revoke a certificate under kubeadm")
     while len(operator.pending) > 1:
         operator.run()
     pki = "/etc/kubernetes/pki/etcd"
+    page = (DOCS / "operate/kubernetes/revoke-certificate.md").read_text()
     flags = [
-        *re.findall(r"- (--\S+crl-file=\S+)", (DOCS / "leaked-keys.md").read_text()),
+        *re.findall(r"- (--\S+crl-file=\S+)", page),
         *re.findall(r"- (--\S+-file=\S+)", (DOCS.parent / "deploy/etcd.yaml").read_text()),
         *(f"--{name}-client-urls=https://10.0.0.1:2379" for name in ("listen", "advertise")),
         "--listen-peer-urls=https://10.0.0.1:2380",
@@ -136,7 +137,7 @@ def test_peer_tls_is_enabled_on_a_running_cluster(operator: Operator) -> None:
         )
 
     ids = [f"{cluster.status(index).header.member_id:x}" for index in range(3)]
-    operator.open("security.md", "Enable peer TLS on a running cluster")
+    operator.open("operate/peer-tls.md", "Enable peer TLS on a running cluster")
     operator.places[operator.pending[0].text.split()[3]] = ids[0]
     operator.run()
     for index in (1, 2):
@@ -152,7 +153,7 @@ def test_peer_tls_is_enabled_on_a_running_cluster(operator: Operator) -> None:
 @pytest.mark.skipif(not all(map(shutil.which, TOOLS)), reason=f"one of {TOOLS} is missing")
 def test_T8_ca_rotation_rbac_and_curl_login(operator: Operator) -> None:
     secure_a_cluster(operator)
-    operator.open("security.md", "Rotate the CA")
+    operator.open("operate/rotate-ca.md", "Rotate the CA")
     while operator.pending:
         operator.run()
         shell(operator, "etcdctl endpoint health")
@@ -160,12 +161,12 @@ def test_T8_ca_rotation_rbac_and_curl_login(operator: Operator) -> None:
 
     for user in ("root", "alice"):
         (operator.home / f"{user}.password").write_text("secret\n")
-    operator.open("security.md", "RBAC: users and roles")
+    operator.open("operate/rbac.md", "Restrict users with RBAC")
     while len(operator.pending) > 1:
         operator.run()
     operator.run(code=1)
 
-    operator.open("security.md", "JSON gateway")
+    operator.open("reference/security.md", "JSON gateway")
     operator.run()
     operator.variables["TOKEN"] = json.loads(operator.run())["token"]
     operator.run()
@@ -173,15 +174,16 @@ def test_T8_ca_rotation_rbac_and_curl_login(operator: Operator) -> None:
 
 @pytest.mark.skipif(not shutil.which("openssl"), reason="openssl is not installed")
 def test_member_starts_with_the_jwt_key_of_the_page(operator: Operator) -> None:
-    operator.open("security.md", "Tokens")
+    operator.open("reference/security.md", "Tokens")
     operator.run()
-    flag = re.search(r"`(--auth-token=jwt,.*)`", (DOCS / "security.md").read_text())[1]
+    flag = re.search(r"`(--auth-token=jwt,.*)`", (DOCS / "reference/security.md").read_text())[1]
     operator.start_cluster(size=1, flags=[flag.replace("jwt.key", f"{operator.home}/jwt.key")])
 
 
 def test_T8_kubeadm_page_commands_succeed(operator: Operator) -> None:
     operator.places["/etc/kubernetes"] = f"{operator.root}/etc/kubernetes"
     shell(operator, "kvorum pki init")
-    for line in "".join(shell_blocks("kubernetes.md")).splitlines():
-        shell(operator, line)
+    for page in ("reference/kubeadm.md", "operate/kubernetes/external-etcd.md"):
+        for line in "".join(shell_blocks(page)).splitlines():
+            shell(operator, line)
     shell(operator, "kvorum pki show /etc/kubernetes/pki/*.crt /etc/kubernetes/pki/etcd/*.crt")

@@ -1,4 +1,4 @@
-"""docs/deploying.md on a machine with systemd, and the metrics that alerts name."""
+"""The manual's deployment on a machine with systemd, and the metrics that alerts name."""
 
 import json
 import re
@@ -84,11 +84,11 @@ def run_section(operator: Operator, machine: Machine) -> None:
 
 def test_deployment_page_commands_succeed_under_systemd(operator: Operator, tmp_path: Path) -> None:
     with start_machine(tmp_path / "log") as machine:
-        operator.open("deploying.md", "systemd")
+        operator.open("operate/systemd.md", "Run a cluster under systemd")
         run_section(operator, machine)
-        operator.open("deploying.md", "Static Pod, backup service and CronJob")
+        operator.open("operate/static-pods.md", "Run a cluster as static Pods")
         run_section(operator, machine)
-        operator.open("monitoring.md", "Alerts and dashboard")
+        operator.open("operate/alerts.md", "Set up alerts and a dashboard")
         run_section(operator, machine)
         assert machine.run("test -e /etc/etcd/ca.key").returncode == 1
         backup = "http://127.0.0.1:2390"

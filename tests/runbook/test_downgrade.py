@@ -1,6 +1,6 @@
 """A cluster of Kvorum is taken down to stock etcd, member by member, and up again.
 
-The commands are those of "Downgrade" in docs/upgrading.md. Clients write all the time, and logs are
+The commands are those of docs/operate/downgrade.md. Clients write all the time, and logs are
 cut often, so that directories change hands with raft snapshots in them.
 """
 

@@ -236,7 +236,7 @@ def test_chart(site: Site, values: str, layout: Layout) -> None:
 
 
 def test_security_page(site: Site) -> None:
-    steps = steps_of((DOCS / "security.md").read_text())
+    steps = steps_of((DOCS / "operate/mtls.md").read_text())
     (text,) = (step.command for step in steps if step.command.startswith("etcd "))
     text = re.sub(r"--initial-cluster=\S+", "--initial-cluster=m1=https://$IP:2380", text)
     text = text.replace("$NAME", "m1").replace("$IP", HOSTS["m1"])

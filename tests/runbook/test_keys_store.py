@@ -297,7 +297,7 @@ def test_manual_and_readme_restore_from_backups(operator):
         calls.delete_call(DeleteRangeRequest(key=b"/config/app"))
         calls.compact(calls.put(b"/config/new", b"kept").header.revision)
         stored_now()
-        operator.open("keys.md", "Restore from backups")
+        operator.open("operate/keys-from-backups.md", "Undo a change from the backups")
         operator.run(code=REFUSED)
         operator.run_rest()
         values = [kv.value for kv in calls.get(b"/config/", b"/config0").kvs]
@@ -306,7 +306,7 @@ def test_manual_and_readme_restore_from_backups(operator):
         delete_a_namespace(calls)
         stored_now()
         calls.compact(calls.revision())
-        operator.open("keys.md", "Restore a namespace")
+        operator.open("operate/restore-namespace.md", "Restore a Kubernetes namespace")
         operator.run_rest()
         operator.open("../README.md", "Undo a deletion of days ago")
         operator.run_rest()

@@ -22,7 +22,7 @@ INIT = ("sh", "-c", '"$@" & while :; do sleep 1000; done', "init")
 
 def test_clusters_page(operator: Operator) -> None:
     cluster = operator.cluster
-    operator.open("clusters.md", "Bootstrap a cluster")
+    operator.open("operate/bootstrap.md", "Bootstrap a cluster")
     start = operator.pending.pop(0)
     for number in "123":
         # Only the member's own name and addresses change, not `--initial-cluster`.
@@ -35,7 +35,7 @@ def test_clusters_page(operator: Operator) -> None:
     operator.run()
 
     cluster.kill(2)
-    operator.open("clusters.md", "Replace a member")
+    operator.open("operate/replace-member.md", "Replace a member")
     operator.run(code=1)
     replace = operator.begin()
     replace.wait_for("waiting for it to start")
@@ -43,7 +43,7 @@ def test_clusters_page(operator: Operator) -> None:
     operator.finish(replace)
     operator.use_endpoints(1, 2, 4)
 
-    operator.open("clusters.md", "Add and remove members")
+    operator.open("operate/add-member.md", "Add and remove members")
     add = operator.begin()
     added = operator.start_printed_member(add, "m5")
     operator.finish(add)
@@ -51,7 +51,7 @@ def test_clusters_page(operator: Operator) -> None:
     assert cluster.members[added].wait_exit() == 0
 
     cluster.wait_open_to_changes()
-    operator.open("clusters.md", "Add a learner with etcdctl")
+    operator.open("operate/add-member.md", "Add a learner with etcdctl")
     output = operator.run()
     variables = re.findall(r'ETCD_(\w+)="(.*)"', output)
     flags = [f"--{name.lower().replace('_', '-')}={value}" for name, value in variables]
@@ -61,7 +61,7 @@ def test_clusters_page(operator: Operator) -> None:
     operator.places[operator.pending[0].text.split()[-1]] = output.split()[1]  # the member's ID
     operator.run()
 
-    operator.open("clusters.md", "Change a member's address")
+    operator.open("operate/change-address.md", "Change a member's address")
     operator.run()
     cluster.stop(learner)
     cluster.members[learner].host = operator.places["10.0.0.7"]
@@ -81,7 +81,7 @@ def test_quorum_recovery_keeps_data(operator: Operator) -> None:
         shutil.rmtree(cluster.members[lost].data_dir)
     wait_until(lambda: not cluster.status(0).leader, "m1 steps down")
 
-    operator.open("disaster-recovery.md", "Recover from quorum loss")
+    operator.open("operate/recover-quorum.md", "Recover from quorum loss")
     operator.run()
     cluster.stop(0)
     operator.run()
@@ -115,7 +115,7 @@ def test_migrating_page(operator: Operator) -> None:
         init = cluster.members[index].pids()[1]
         return ["nsenter", f"--target={init}", "--pid", "--mount", f"--wd={operator.home}"]
 
-    operator.open("migrating.md", "Migrate to Kvorum")
+    operator.open("operate/migrate.md", "Migrate to Kvorum")
     operator.run(prefix=shell_on(0))
     migrate = operator.pending[0]
     operator.run(prefix=shell_on(0))
@@ -123,7 +123,7 @@ def test_migrating_page(operator: Operator) -> None:
     operator.run(prefix=shell_on(2))
     cluster.move_leader(1)
 
-    operator.open("migrating.md", "Back to stock etcd")
+    operator.open("operate/migrate-back.md", "Migrate back to stock etcd")
     operator.run(prefix=shell_on(0))
     with Calls(cluster.targets[0]) as calls:
         assert calls.get(b"greeting").kvs[0].value == b"hello"
@@ -133,7 +133,7 @@ def test_upgrading_page(operator: Operator) -> None:
     cluster = operator.cluster
     operator.start_cluster("kvorum3.5")
     cluster.wait_version(0, "3.5")
-    operator.open("upgrading.md", "Rolling upgrade to the next etcd version")
+    operator.open("operate/upgrade-etcd.md", "Upgrade to the next etcd version")
     operator.run()
     upgrade = operator.begin()
     left = ["m1", "m2", "m3"]
@@ -146,6 +146,6 @@ def test_upgrading_page(operator: Operator) -> None:
         cluster.wait_version(index, "3.6")
     operator.run()
 
-    operator.open("upgrading.md", "Downgrade")
+    operator.open("operate/downgrade.md", "Downgrade the etcd version")
     operator.run_rest()
     cluster.wait_log(0, "The server is ready to downgrade")

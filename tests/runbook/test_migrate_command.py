@@ -1,4 +1,4 @@
-"""`kvorum migrate`, as docs/migrating.md describes it: to Kvorum and back, under load."""
+"""`kvorum migrate`, as docs/operate/migrate.md describes it: to Kvorum and back, under load."""
 
 import json
 import os

@@ -31,12 +31,12 @@ def test_maintenance_page(operator: Operator) -> None:
     operator.start_cluster(flags=[f"--quota-backend-bytes={QUOTA_BYTES}"])
     operator.put("/config/app", "first")
     exceed_quota(cluster)
-    operator.open("maintenance.md", "Clear the NOSPACE alarm")
+    operator.open("operate/nospace.md", "Clear the NOSPACE alarm")
     operator.run(code=1)
     operator.run_rest()
-    operator.open("maintenance.md", "Defragmentation")
+    operator.open("operate/defragment.md", "Defragment the database")
     operator.run_rest()
-    operator.open("maintenance.md", "Rules")
+    operator.open("operate/defragment.md", "Defragment only where it pays")
     operator.run_rest()
 
 
@@ -56,21 +56,21 @@ def test_keys_and_troubleshooting_pages_and_readme(operator: Operator, shell_pat
     for value in ("first", "second", "third"):
         operator.put("/config/app", value)
         operator.put("/config/other", value)
-    operator.open("keys.md", "Space by prefix")
+    operator.open("operate/space-usage.md", "Find what fills the database")
     operator.run_rest()
-    operator.open("keys.md", "Hot keys")
+    operator.open("operate/slow-requests.md", "Hot keys")
     sample = operator.begin()
     with Calls(cluster.targets[0]) as calls:
         while sample.process.poll() is None:
             calls.get(b"/config/app")
     operator.finish(sample)
-    operator.open("keys.md", "Roll back a prefix")
+    operator.open("operate/roll-back.md", "Roll back a prefix")
     operator.run_rest()
-    operator.open("keys.md", "Undelete")
+    operator.open("operate/undelete.md", "Undelete keys")
     operator.run_rest()
     with Calls(cluster.targets[0]) as calls:
         assert calls.get(b"/config/app").kvs[0].value == b"first"
-    operator.open("keys.md", "Export and import")
+    operator.open("operate/export-keys.md", "Export and import keys")
     operator.run_rest()
 
     env = {"PATH": shell_path, "ETCDCTL_ENDPOINTS": ",".join(cluster.endpoints)}
@@ -78,9 +78,9 @@ def test_keys_and_troubleshooting_pages_and_readme(operator: Operator, shell_pat
     run_program("sh", "-exc", readme, cwd=operator.home, env=env, input="", check=True)
 
     cluster.stop(2)
-    operator.open("troubleshooting.md", "kvorum doctor")
+    operator.open("operate/doctor.md", "Check a cluster's health")
     operator.run(code=1)
-    operator.open("troubleshooting.md", "Corrupt files")
+    operator.open("operate/doctor.md", "Check a stopped member's files")
     operator.run(on="m3")
 
 
@@ -91,7 +91,7 @@ def test_troubleshooting_page_finds_who_deleted_a_key(operator: Operator) -> Non
     with Calls(operator.cluster.targets[0]) as calls:
         calls.delete_call(DeleteRangeRequest(key=b"/config/", range_end=b"/config0"), timeout=60)
     wait_until(lambda: "DeleteRange" in log.read_text(), "the deletion is logged")
-    operator.open("troubleshooting.md", "Who deleted a key")
+    operator.open("operate/who-deleted.md", "Find out who deleted a key")
     operator.run_rest()
 
 
@@ -104,11 +104,11 @@ def test_proxies_page(operator: Operator) -> None:
         operator.check(proxy.command, proxy.output_path.read_text())
 
     operator.start_cluster()
-    operator.open("proxies.md", "Gateway")
+    operator.open("operate/run-proxy.md", "Gateway")
     use_proxy(23790, "ready to proxy client requests")
     with Calls(operator.cluster.targets[0]) as calls:
         assert calls.get(b"greeting").kvs[0].value == b"hello"
-    operator.open("proxies.md", "gRPC proxy")
+    operator.open("operate/run-proxy.md", "gRPC proxy")
     use_proxy(23791, "started gRPC proxy")
 
 
@@ -125,19 +125,19 @@ def test_local_cluster_of_the_readme_and_the_quickstart(
         read_welcome(up)
         operator.open("../README.md", "Kvorum")
         operator.run_rest()
-        operator.open("quickstart.md", "Local cluster")
+        operator.open("start/quickstart.md", "Local cluster")
         operator.run_rest()
 
 
 def test_quickstart_and_console_pages(operator: Operator, shell_path: str) -> None:
-    operator.open("quickstart.md", "Single member")
+    operator.open("start/quickstart.md", "Single member")
     start = operator.pending.pop()
     operator.check_log(start, operator.start_member(start.text))
     operator.use_endpoints(1)
     programs, _, operator.variables["PATH"] = shell_path.partition(os.pathsep)
     (operator.home / ".venv").mkdir()
     (operator.home / ".venv" / "bin").symlink_to(programs)
-    operator.open("quickstart.md", "Quick start")
+    operator.open("start/quickstart.md", "Quick start")
     operator.run()
     operator.run()
     watch = operator.begin()
@@ -147,7 +147,7 @@ def test_quickstart_and_console_pages(operator: Operator, shell_path: str) -> No
 
     address = f"127.0.0.1:{free_port()}"  # another test may have the default port
     operator.places |= {LISTEN: address, "console --": f"console --listen={address} --"}
-    operator.open("console.md", "Start the console")
+    operator.open("operate/console.md", "Start the console")
     console = operator.begin()
     with urlopen(console.wait_for(r"(http://\S+)\n")[1], timeout=DEADLINE_S) as page:
         assert b"Kvorum" in page.read()

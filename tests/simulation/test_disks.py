@@ -215,7 +215,7 @@ def test_flipped_bit_in_a_wal_is_refused_or_harmless(tmp_path, monkeypatch, stri
                 assert str(tmp_path) in str(error)  # noqa: PT017 - either outcome is right
 
 
-# The limits in docs/durability.md.
+# The limits in docs/reference/durability.md.
 
 
 def test_damage_to_the_last_write_passes_for_a_torn_write_if_it_has_a_sector_of_zeros(tmp_path):

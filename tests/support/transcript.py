@@ -16,21 +16,11 @@ DOCS = Path(__file__).parents[2] / "docs"
 OMITTED = "…"
 
 PROCEDURE_PAGES = (
-    "backups.md",
-    "clusters.md",
-    "console.md",
-    "deploying.md",
-    "disaster-recovery.md",
-    "keys.md",
-    "leaked-keys.md",
-    "maintenance.md",
-    "migrating.md",
-    "monitoring.md",
-    "proxies.md",
-    "security.md",
-    "troubleshooting.md",
-    "upgrading.md",
+    *sorted(f"operate/{page.name}" for page in (DOCS / "operate").glob("*.md")),
+    "operate/kubernetes/revoke-certificate.md",
+    "reference/security.md",
 )
+"""tests/runbook/ runs these. tests/chart/ and tests/node/ run the other pages under operate/."""
 
 _NUMBER = r"\d+(?:\.\d+)?"
 VARYING = {

@@ -19,7 +19,9 @@ pytest_plugins = ["pytester"]
 pytestmark = pytest.mark.integration
 
 ROOT = Path(__file__).parents[2]
-PAGE = "\n".join(re.findall(r"```python\n(.*?)```", (ROOT / "docs/testing.md").read_text(), re.S))
+PAGE = "\n".join(
+    re.findall(r"```python\n(.*?)```", (ROOT / "docs/program/testing.md").read_text(), re.S)
+)
 
 ISOLATION = """
 import os, sys, pytest

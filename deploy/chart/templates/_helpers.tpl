@@ -16,7 +16,7 @@
 {{- range $claim := list $selector $name -}}
 {{- $owner := get $.Release $claim | default $.Template.BasePath -}}
 {{- if ne $owner $.Template.BasePath -}}
-{{- fail (printf "%s and %s both have %s: give each its own nameOverride, and no common fullnameOverride. If they are installed already, first read \"Subcharts\" in docs/helm.md" (dir $owner) (dir $.Template.BasePath) $claim) -}}
+{{- fail (printf "%s and %s both have %s: give each its own nameOverride, and no common fullnameOverride. If they are installed already, first read \"Subcharts\" in docs/reference/helm-chart.md" (dir $owner) (dir $.Template.BasePath) $claim) -}}
 {{- end -}}
 {{- $_ := set $.Release $claim $owner -}}
 {{- end -}}

@@ -1,7 +1,7 @@
 """Damages the image of a disk: flips a bit, or loses a file.
 
 Only damage that the formats can reveal is drawn. What they cannot is left out by `_flip_in_wal` and
-`draw`, and listed in docs/durability.md.
+`draw`, and listed in docs/reference/durability.md.
 """
 
 import re

@@ -25,8 +25,7 @@ from tests.support.waiting import wait_until
 
 CONTROLLERS = """statefulset,replicaset,job,cronjob,disruption,endpointslice,persistentvolume-binder
     ,root-ca-cert-publisher"""
-PAGE = DOCS / "helm.md"
-PAGES = (PAGE, DOCS / "helm-recovery.md", DOCS / "helm-from-bitnami.md")
+PAGES = sorted((DOCS / "operate" / "helm").glob("*.md"))
 NODES = ("a", "b", "c")
 COREFILE = """cluster.local {{
     bind {address}

@@ -1,6 +1,6 @@
 """An operator who follows the manual, on machines that are directories and loopback addresses.
 
-    operator.open("clusters.md", "List the members")
+    operator.open("operate/replace-member.md", "Replace a member")
     operator.run()      # the section's next command; its output must be what the page shows
 
 The page's 10.0.0.N is a loopback address here, and `/var/lib` and `/mnt` of machine mN are in a

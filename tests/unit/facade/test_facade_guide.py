@@ -7,7 +7,7 @@ import pytest
 
 from kvorum import DeadlineExceededError, Etcd, Hold
 
-PAGE = Path(__file__).parents[3] / "docs" / "guide.md"
+PAGE = Path(__file__).parents[3] / "docs/program/guide.md"
 
 
 @pytest.mark.usefixtures("etcd")

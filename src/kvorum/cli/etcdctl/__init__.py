@@ -1,7 +1,7 @@
 """etcdctl, the command-line client, with stock's output, exit codes and error texts.
 
-tests/interop/test_etcdctl_*.py compares them with stock etcdctl 3.5.1 and 3.6; docs/etcdctl.md
-covers where those two differ. Deliberate differences from both:
+tests/interop/test_etcdctl_*.py compares them with stock etcdctl 3.5.1 and 3.6;
+docs/reference/etcdctl.md covers where those two differ. Deliberate differences from both:
 
 - help and usage are worded differently; fatal log lines have no Go stack trace
 - txn: lease comparisons work and an unknown operator is an error (stock panics on both)

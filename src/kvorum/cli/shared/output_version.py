@@ -1,7 +1,7 @@
 """Chooses between the outputs of etcdctl 3.5, 3.6 and 3.7 by the server's version.
 
 Each adds columns and fields, some between existing ones. Scripts are written for their cluster's
-version, so the server decides. docs/etcdctl.md lists the differences.
+version, so the server decides. docs/reference/etcdctl.md lists the differences.
 """
 
 from typing import Final

@@ -83,7 +83,7 @@ def _plain_peer_urls(member: MemberView, probe: HttpProbe, settings: Settings) -
             f"{member.label} was told to check peer certificates, but checks none at"
             f" {', '.join(urls)}, so whoever reaches that port can control the cluster"
         )
-        fix = 'Follow "Enable peer TLS on a running cluster" in docs/security.md to its last step.'
+        fix = "Follow docs/operate/peer-tls.md to its last step."
         yield Finding(Severity.WARNING, Check.PEER_ACCESS, member.label, "plain HTTP", text, fix)
 
 

@@ -249,7 +249,7 @@ def describe_other_writers(manifest: Path, change: str, *, has_config_map: bool)
         f"warning: no kubeadm-config names this Pod's image. Set {change} in whatever writes"
         f" {manifest}, such as a kubeadm configuration file or a playbook. Otherwise its next run"
         ' starts the old etcd, which may not open the data. See "Other installers" in'
-        " docs/kubernetes.md"
+        " docs/reference/kubeadm.md"
     )
 
 

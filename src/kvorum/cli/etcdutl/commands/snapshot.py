@@ -38,7 +38,7 @@ def show_status(call: Context) -> None:
 
 
 def _status_result(found: SnapshotStatus) -> Result:
-    """Format the status like the etcdutl of the file's version; see docs/etcdctl.md."""
+    """Format the status like the etcdutl of the file's version; see docs/reference/etcdctl.md."""
     hash_, revision, size_bytes = found.hash, found.revision, found.total_size_bytes
     keys = found.living_keys if found.version else found.total_keys
     cells = (f"{hash_:x}", str(revision), str(keys), format_size(size_bytes))

@@ -11,7 +11,7 @@ from kvorum.ops.errors import ProgressCallback
 
 
 def describe_refusal(choice: Choice) -> str:
-    # On one line, because docs/helm-recovery.md finds it in a Pod's log with grep.
+    # On one line, because docs/operate/helm/restore.md finds it in a Pod's log with grep.
     flags = (f"--lineage={one.id} {describe_option(one)}" for one in choice.options)
     return f"{choice.refusal}; pass {', or '.join(flags)}"
 

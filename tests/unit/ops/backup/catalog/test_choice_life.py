@@ -27,7 +27,7 @@ DISASTERS = {"restore": 1, "recovery": 0.4, "forced_start": 0.3, "empty_start": 
 MISTAKES = {"drill": 0.7, "stray_member": 0.5}
 
 TAKEN, REFUSED = "taken", "refused"
-# The cases that no store can show. docs/backups.md names them.
+# The cases that no store can show. docs/reference/restores.md names them.
 AT_LIVE_ADDRESS = "a drill, or one member alone, was restored at a peer URL of the live cluster"
 OVERTAKEN = "a cluster with the same ID has overtaken another, and compacted all evidence"
 
@@ -239,7 +239,7 @@ class Life:
         self.tips = {kept.id: last}
         self.lost, self.may_refuse = set(), False
 
-    # What docs/backups.md promises.
+    # What docs/reference/restores.md promises.
 
     def last_stored(self, name):
         return max((tip for tip in self.tips.values() if tip[0] == name), default=None)

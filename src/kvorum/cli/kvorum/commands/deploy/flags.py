@@ -28,7 +28,7 @@ _PASSWORD = re.compile(r"^[\w-]*(password=.|user=[^:]*:.)", re.DOTALL)
 """Matches `NAME=VALUE` of a password flag, and of `--user=NAME:PASSWORD`."""
 _PASSWORD_WARNING = """\
 Warning: this file contains a password (--{}), and every user of the machine can see it in the
-process list. Pass it in a variable instead: see "Passwords" in docs/deploying.md.
+process list. Pass it in a variable instead: see "Passwords" in docs/reference/deployment.md.
 """
 
 image_flag = flag("image", STRING, IMAGE, f"the Kvorum container image  [default: {IMAGE}]")
