@@ -11,9 +11,13 @@ from bench.figures.runs import ARCHIVE, PREVIOUS, PURE, README_RUNS, RESULTS, ST
 from bench.ratios import Ratio, number
 from bench.results import Result, markdown
 
-PAGES = [ROOT / "README.md", ROOT / "docs" / "internals" / "performance.md"]
 CHART = ROOT / "docs" / "images" / "performance.svg"
 BLOCK = re.compile(r"(<!-- figures: (\S+) -->\n).*?(<!-- end -->)", re.DOTALL)
+PAGES = [
+    page
+    for page in (ROOT / "README.md", *sorted(ROOT.glob("docs/**/*.md")))
+    if BLOCK.search(page.read_text())
+]
 
 HEADLINE = {
     "throughput (higher is better), requests/s": ("production", "saturated: requests/s"),
@@ -78,6 +82,9 @@ ROWS = {
     "watchers": "p99|peak memory",
 }
 """By run: a pattern for the figures in its table. The other runs show all."""
+CAPACITY_SHARE, WRITE_SHARE = 0.4, 0.6
+KUBERNETES_SPACE = {500: ("1.5 GB", "4 GiB"), 2000: ("2.1 GB", "6 GiB"), 5000: ("3.3 GB", "8 GiB")}
+"""By the number of nodes: the estimated database, and its quota."""
 
 
 def headline_ratios() -> dict[str, dict[str, Ratio | None]]:
@@ -168,6 +175,20 @@ def cores() -> str:
     return markdown(rows)
 
 
+def capacity() -> str:
+    """The inputs are those that the page states."""
+    measured = statistics.median(read("production").values(ARCHIVE, "saturated: requests/s"))
+    rate = round(CAPACITY_SHARE * measured, -2)
+    rows = [["Nodes", "Writes/s", "Requests/s", "Of the capacity", "Database", "Quota"]]
+    for nodes, space in KUBERNETES_SPACE.items():
+        writes = nodes / 10 + nodes / 300 + 20 * 10
+        requests = writes / WRITE_SHARE
+        rates = (number(round(one, -1)) for one in (writes, requests))
+        rows.append([f"{nodes:,}", *rates, f"{requests / rate:.0%}", *space])
+    claim = f"**Three compiled members have a capacity of {number(rate)} requests per second.**"
+    return f"{claim} They served {number(measured)} in the benchmark.\n\n{markdown(rows)}"
+
+
 def sizes() -> str:
     """The writes are seeded, so a size needs no further rounds for its ratio."""
     result = read("size")
@@ -193,7 +214,7 @@ def of_run(name: str, page: Path) -> str:
     return f"{in_words(table)}\n\n{source} To renew: `make figures RUNS={name}`"
 
 
-DERIVED = {"readme": readme, "cores": cores}
+DERIVED = {"readme": readme, "cores": cores, "capacity": capacity}
 """The tables that are computed from the README's runs."""
 
 
