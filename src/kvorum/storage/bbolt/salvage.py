@@ -7,6 +7,7 @@ from pathlib import Path
 from typing import Final
 
 from kvorum.errors import CorruptionError
+from kvorum.storage.bbolt.cursor import checked_row, row_at
 from kvorum.storage.bbolt.file import newest_meta, read_metas
 from kvorum.storage.bbolt.format import (
     BRANCH,
@@ -22,7 +23,6 @@ from kvorum.storage.bbolt.format import (
     read_header,
     read_leaf_start,
 )
-from kvorum.storage.bbolt.nodes import checked_row, row_at
 from kvorum.storage.bbolt.pages import (
     BadPage,
     Page,

@@ -2,6 +2,7 @@ import errno
 import os
 from contextlib import closing
 from dataclasses import replace
+from random import Random
 
 import pytest
 
@@ -145,6 +146,19 @@ def test_reads_end_at_their_limits(tmp_path, monkeypatch):
             monkeypatch.setattr(clock, "READ_STEP_S", 0)
             assert backend.revisions_within(keys, 10**6) == values[:1]
             assert engine.chunk(KEY, keys[5], None, 50) == (chunk, False)
+
+
+@pytest.mark.parametrize("value_bytes", [10, 400, 3000])
+def test_get_does_not_depend_on_the_get_before(tmp_path, value_bytes):
+    keys = [key for key, _ in forge.rows_of(400)] + [b"\xff", b"\xff\xff", b"\xff\xff\0"]
+    rows = {key: key * (value_bytes // 9) for key in keys[1::2]}
+    shuffled = Random(value_bytes).sample(keys, len(keys))
+    with closing(Engine.open(create(tmp_path / "db", 1024), fsync=False)) as engine:
+        for changes in (rows, dict.fromkeys(shuffled[:150]), dict.fromkeys(shuffled[300:], b"")):
+            commit(engine, changes)
+            expected = contents_of(engine)[b"key"]
+            for key in (*keys, *reversed(keys), *shuffled):
+                assert engine.get(KEY, key) == expected.get(key), key
 
 
 def test_first_commit_on_a_snapshot_keeps_its_newest_meta_page(tmp_path):

@@ -9,7 +9,7 @@ import pytest
 
 from kvorum.errors import CorruptionError
 from kvorum.storage.batch import Batch
-from kvorum.storage.bbolt import BoltFile, check, engine, nodes, pages, scrub, transaction, tree
+from kvorum.storage.bbolt import BoltFile, check, cursor, engine, pages, scrub, transaction, tree
 from kvorum.storage.bbolt.engine import Engine
 from kvorum.storage.buckets import BUCKETS, KEY, LEASE
 from kvorum.storage.bulk import copy_database
@@ -146,7 +146,7 @@ def _unchecked(page_id, page, element_flag, _=b""):
 
 
 MUTATIONS = {
-    "get": [(nodes, "crc32c", lambda *_: 0), (nodes, "read_checksum", lambda *_: (0,))],
+    "get": [(cursor, "crc32c", lambda *_: 0), (cursor, "read_checksum", lambda *_: (0,))],
     "scan": [(engine, "damaged_places", lambda *_: [])],
     "scrub": [(scrub, "damaged_places", lambda *_: [])],
     "commit": [(transaction, "has_checksums", lambda _: False), (transaction, "_WRONG", 0)],
@@ -227,6 +227,33 @@ def test_key_that_misleads_the_search_hides_no_sound_row(tmp_path):
         flip_after(live.path, b"k00000004", 0, 4)
         del rows[b"k00000004"]
         assert {key: live.get(KEY, key) for key in rows} == rows
+
+
+def test_start_leaves_the_inner_rows_of_a_leaf_to_reads_and_the_scrub(tmp_path):
+    rows, path = dict(forge.rows_of(9)), create(tmp_path / "db", 1024)
+    with closing(Engine.open(path, fsync=False)) as live:
+        commit(live, KEY, rows)
+    flip_after(path, b"k00000004", 0, 4)
+    with closing(Engine.open(path, fsync=False)) as live:
+        assert (live.count(KEY), len(scrub_errors(live))) == (9, 1)
+        with pytest.raises(CorruptionError):
+            live.get(KEY, b"k00000004")
+        with pytest.raises(CorruptionError):
+            contents_of(live)
+        del rows[b"k00000004"]
+        assert {key: live.get(KEY, key) for key in rows} == rows
+
+
+@pytest.mark.parametrize(("target", "source"), [(0, 1), (1, 0)])
+def test_sound_leaf_in_the_place_of_another_is_refused(tmp_path, target, source):
+    """A lost write leaves such a page: it has the right ID and checksums, but other keys."""
+    path = create(tmp_path / "db", 1024)
+    with closing(Engine.open(path, fsync=False)) as live:
+        commit(live, KEY, forge.rows_of(2, 930))
+    starts = [place.start for place in places_of(path) if place[:2] == (b"key", "leaf")]
+    overwrite(path, starts[target] + 8, path.read_bytes()[starts[source] :][8:1024])
+    with pytest.raises(CorruptionError, match=r"in (the )?ancestor"):
+        Engine.open(path)
 
 
 def test_row_without_a_checksum_that_does_not_parse_never_gets_a_right_one(tmp_path):

@@ -1,0 +1,159 @@
+"""Finds rows by their keys in one committed tree. Every read of a revision comes here."""
+
+from bisect import bisect_right
+from typing import Final, final
+
+from kvorum.storage.bbolt.format import (
+    CRC_BYTES,
+    ELEMENT_BYTES,
+    HEADER_BYTES,
+    LEAF,
+    OVERFLOW_BYTES,
+    ROW_BYTES,
+    crc32c,
+    read_checksum,
+    read_element,
+    read_leaf_start,
+)
+from kvorum.storage.bbolt.nodes import NO_PAGE, Branch, Node, read_leaf
+from kvorum.storage.bbolt.pages import BadPage, Page, Pages, Row, bad_row, row_checksum
+from kvorum.storage.buckets import KEY, Bucket
+from kvorum.storage.damage import is_key_value
+
+_ROOT_KEYS: Final = [b""]
+
+
+@final
+class Cursor:
+    """It stays where it has found a row, because a list often needs the next one."""
+
+    __slots__ = (
+        "_bucket",
+        "_count",
+        "_end",
+        "_high",
+        "_leaf",
+        "_low",
+        "_next",
+        "_pages",
+        "_root",
+        "_start",
+        "_table",
+    )
+
+    def __init__(self, pages: Pages, root: Node, bucket: Bucket) -> None:
+        self._pages, self._root, self._bucket = pages, root, bucket
+        self._leaf = NO_PAGE
+        self._low = self._high = b""
+        """The leaf has the keys from `_low` up to `_high`, and perhaps more."""
+        self._start = self._end = self._count = 0
+        """Where its elements start and its run ends, and its number of rows."""
+        self._table = 0
+        """Where its checksums start; 0 if it has none."""
+        self._next = 0
+        """The place that a search tries first."""
+
+    def find(self, key: bytes) -> bytes | None:
+        """Return a key's value. It checks only the row that it returns.
+
+        Raises:
+            CorruptionError: the row, or its absence, is not certain.
+        """
+        try:
+            if not self._low <= key < self._high:
+                self._enter_leaf_of(key)
+            data, start = self._pages.window, self._start
+            low, middle, high = 0, self._next, self._count
+            while low < high:
+                element = start + ELEMENT_BYTES * middle
+                _, pos, key_size, value_size = read_element(data, element)
+                value_at = element + pos + key_size
+                if value_at + value_size > self._end:
+                    return self._find_among_all(key)
+                found = data[value_at - key_size : value_at]
+                if found == key:
+                    value = data[value_at : value_at + value_size]
+                    self._next = middle + 1 if middle + 1 < self._count else 0
+                    if self._table:
+                        stored = read_checksum(data, self._table + CRC_BYTES * middle)[0]
+                        if stored == crc32c(crc32c(key_size, key), value):  # `row_checksum`
+                            return value
+                    elif self._bucket is not KEY or is_key_value(value):
+                        return value
+                    raise bad_row(self._leaf, (key, value))
+                if found < key:
+                    low = middle + 1
+                else:
+                    high = middle
+                middle = (low + high) >> 1
+            return None if self._is_gap_sound(low) else self._find_among_all(key)
+        except BadPage as bad:
+            raise self._pages.damaged(bad, self._bucket.name) from bad
+
+    def _enter_leaf_of(self, key: bytes) -> None:
+        self._high = b""  # so that no search uses a leaf whose header is damaged
+        node, keys, after = self._root, _ROOT_KEYS, 1
+        while isinstance(node, Branch):
+            keys = node.keys
+            after = bisect_right(keys, key, 1)
+            node = node.children[after - 1]
+        if node == NO_PAGE:
+            return
+        pages = self._pages
+        start = node * pages.page_size
+        own_id, kind, count, overflow, first = read_leaf_start(pages.window, start)
+        end = start + (overflow + 1) * pages.page_size
+        start += HEADER_BYTES
+        is_checked = first == ROW_BYTES * count + OVERFLOW_BYTES
+        if (
+            own_id != node
+            or kind != LEAF
+            or not (is_checked or first == ELEMENT_BYTES * count)
+            or node + overflow >= pages.high_water
+            or start + first > end
+        ):
+            raise BadPage(node, "its header has changed since the file was opened")
+        self._leaf, self._low = node, keys[after - 1]
+        if after < len(keys):  # a branch does not know where its last leaf ends
+            self._high = keys[after]
+        self._start, self._end, self._count = start, end, count
+        self._table = start + ELEMENT_BYTES * count + OVERFLOW_BYTES if is_checked else 0
+        self._next = 0 if key == self._low else count >> 1
+
+    def _is_gap_sound(self, place: int) -> bool:
+        """Return whether the rows on both sides of an absent key's place are sound."""
+        if not self._table:
+            return True
+        page = read_leaf(self._pages, self._leaf)
+        sides = range(max(0, place - 1), min(self._count, place + 1))
+        return all(checked_row(page, side) is not None for side in sides)
+
+    def _find_among_all(self, key: bytes) -> bytes:
+        """Find a sound row although a damaged one has misled the search, or raise BadPage."""
+        page = read_leaf(self._pages, self._leaf)
+        for place in range(page[3] if self._table else 0):
+            if (row := checked_row(page, place)) is not None and row[0] == key:
+                return row[1]
+        raise bad_row(self._leaf, (key, b""))
+
+
+def row_at(page: Page, place: int) -> Row | None:
+    """Return what one element of a leaf points to, or None if that is outside of the leaf."""
+    data, base, end, _, _ = page
+    element = base + HEADER_BYTES + ELEMENT_BYTES * place
+    _, pos, key_size, value_size = read_element(data, element)
+    value_at = element + pos + key_size
+    if value_at + value_size > end:
+        return None
+    return data[value_at - key_size : value_at], data[value_at : value_at + value_size]
+
+
+def checked_row(page: Page, place: int) -> Row | None:
+    """Return one row of a leaf with checksums, or None if it is damaged."""
+    data, base, _, count, _ = page
+    at = base + HEADER_BYTES + ELEMENT_BYTES * count + OVERFLOW_BYTES + CRC_BYTES * place
+    row = row_at(page, place)
+    # Zeros would pass for a row without bytes, but no key is empty.
+    if row is None or not row[0] or row_checksum(*row) != read_checksum(data, at)[0]:
+        return None
+    return row
