@@ -1,7 +1,7 @@
 """The fast path of WAL replay: decodes hundreds of records per call.
 
 Concatenated protobuf messages parse as one message with repeated fields. So one call decodes a run
-of records and another their entries. Every CRC is still checked.
+of records and another their entries, unless a snapshot covers those. Every CRC is still checked.
 
 It only accepts valid entry and state records, and ends a run before a snapshot record. `reader`
 handles everything else record by record, and reports errors.
@@ -30,10 +30,9 @@ _IS_ENTRY: Final = bytes([kind == ENTRY for kind in range(256)])
 
 @dataclass(slots=True)
 class Run:
-    """Consecutive entries with data, and the state records between them."""
+    """Consecutive entry records, and the state records between them."""
 
-    columns: EntryColumns
-    last_entry: bytes
+    encoded_entries: list[bytes]
     last_state: bytes | None
     crc: int
     """The running CRC after the run."""
@@ -44,10 +43,18 @@ class Run:
     """See `WalEnd.flushed`; 0 if the run does not determine it."""
 
     def entries(self) -> list[Entry]:
-        columns = self.columns
-        return list(
-            map(Entry, columns.types, columns.terms, columns.indexes, columns.data, strict=False)
-        )
+        """Decode the entries. Returns none unless all have data, and their indexes have no gap."""
+        try:
+            columns = EntryColumns.FromString(b"".join(self.encoded_entries))
+        except ProtobufDecodeError:
+            return []
+        count, indexes = len(self.encoded_entries), columns.indexes[:]
+        if not (
+            count == len(columns.types) == len(columns.terms) == len(columns.data) == len(indexes)
+            and indexes == list(range(indexes[0], indexes[0] + count))
+        ):
+            return []
+        return list(map(Entry, columns.types, columns.terms, indexes, columns.data, strict=True))
 
 
 def read_run(data: Data, offset: int, crc: int) -> Run | None:
@@ -62,23 +69,19 @@ def read_run(data: Data, offset: int, crc: int) -> Run | None:
             kinds = bytes(found.types[:])
         bodies = found.data[:]
         entries = list(compress(bodies, kinds.translate(_IS_ENTRY)))
-        columns = EntryColumns.FromString(b"".join(entries))
     except DecodeError, ProtobufDecodeError, ValueError:
         return None
-    count, indexes = len(entries), columns.indexes[:]
+    count = len(entries)
     if not (
-        len(records) == len(kinds) == len(bodies) == count + kinds.count(STATE)
-        and 0 < count == len(columns.types) == len(columns.terms) == len(columns.data)
-        and indexes
-        and indexes == list(range(indexes[0], indexes[0] + count))
+        count
+        and len(records) == len(kinds) == len(bodies) == count + kinds.count(STATE)
         and list(accumulate(bodies, extend_crc, initial=crc))[1:] == found.crcs[:]
     ):
         return None
     last = kinds.rfind(ENTRY)
     batch_before = kinds.rfind(bytes((ENTRY, STATE)), 0, last)
     return Run(
-        columns,
-        last_entry=bodies[last],
+        entries,
         last_state=bodies[kinds.rfind(STATE)] if count < len(kinds) else None,
         crc=found.crcs[-1],
         end=offset + ends[-1] * LENGTH_BYTES,

@@ -140,12 +140,12 @@ class ContentsCollector:
             raise DecodeError(f"unexpected block type {kind}")
 
     def take_run(self, run: Run) -> bool:
-        indexes = run.columns.indexes
-        if indexes[-1] < self._index_base:
-            self.take(ENTRY, run.last_entry)  # the snapshot covers them, so only the last matters
-        elif indexes[0] == self._index_base + len(self.contents.entries):
-            self.contents.entries += run.entries()
-            self.written_index = indexes[-1]
+        last, known = run.encoded_entries[-1], self.contents.entries
+        if Entry.decode(last).index < self._index_base:
+            self.take(ENTRY, last)  # it overwrites those of the others that the snapshot lacks
+        elif (entries := run.entries()) and entries[0].index == self._index_base + len(known):
+            known += entries
+            self.written_index = entries[-1].index
         else:
             return False
         if run.last_state is not None:
@@ -215,7 +215,7 @@ class _OutlineCollector:
 
     def take_run(self, run: Run) -> bool:
         is_taken = self.collector.take_run(run)
-        self._replace_before_last(len(run.columns.indexes))
+        self._replace_before_last(len(run.encoded_entries))
         return is_taken
 
     def _replace_before_last(self, count: int) -> None:
