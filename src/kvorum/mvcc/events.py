@@ -6,7 +6,7 @@ An event is encoded once, however many watchers receive it.
 Source: etcd api/mvccpb/kv.proto (Event), api/etcdserverpb/rpc.proto (WatchResponse.events = 11).
 """
 
-from kvorum.proto.wire import LAST, varint
+from kvorum.proto.wire import varint
 
 
 class Event:
@@ -37,16 +37,9 @@ class Event:
 
     def frame(self) -> bytes:
         """Return the event encoded as field 11 of `WatchResponse`. Cached."""
-        frame = self._frame
-        if frame is None:
-            kv = self.kv
-            if self.is_delete or len(kv) > 0x3F00:
-                frame = self.frame_with_prev(None)
-            else:  # the same, with `varint` inlined
-                size = LAST[len(kv)]
-                frame = b"".join((b"\x5a", LAST[1 + len(size) + len(kv)], b"\x12", size, kv))
-            self._frame = frame
-        return frame
+        if self._frame is None:
+            self._frame = self.frame_with_prev(None)
+        return self._frame
 
     def frame_with_prev(self, prev_kv: bytes | None) -> bytes:
         """Encode the event with `prev_kv`. Not cached.

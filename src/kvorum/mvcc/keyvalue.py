@@ -14,7 +14,7 @@ from google.protobuf.message import DecodeError as ProtobufDecodeError
 
 from kvorum.errors import CorruptionError, DecodeError
 from kvorum.proto.kv_pb2 import KeyValue
-from kvorum.proto.wire import CONTINUED, LAST, read_varint, to_signed, varint
+from kvorum.proto.wire import read_varint, to_signed, varint
 
 _SHORT_HEADS: Final = [b"\x0a" + varint(size) for size in range(256)]
 """The tag and length before a key, by its size."""
@@ -25,8 +25,6 @@ Summary = tuple[bytes, int, int, int]
 
 def mod_field(main: int) -> bytes:
     """Encode the mod_revision field, which all changes of a transaction share."""
-    if 0x4000 <= main < 0x1000_0000:  # `varint`, inlined
-        return b"\x18" + CONTINUED[main & 0x3FFF] + LAST[main >> 14]
     return b"\x18" + varint(main)
 
 
@@ -37,25 +35,11 @@ def encode_put(
 
     As in etcd, fields are in numeric order, and zeros and empty strings are omitted.
     """
-    size = len(value)
-    if not lease and value and 0 < len(key) < 256 and size < 0x4000:
-        # Fast path for the common put.
-        head = _SHORT_HEADS[len(key)]
-        count = LAST[version] if version < 0x4000 else varint(version)
-        created = LAST[create] if create < 0x4000 else varint(create)
-        parts = (head, key, b"\x10", created, mod, b"\x20", count, b"\x2a", LAST[size], value)
-        return b"".join(parts)
-    head = b"%b\x10%b%b\x20%b" % (
-        encode_tombstone(key),
-        varint(create),
-        mod,
-        varint(version),
-    )
-    if value:
-        if lease:
-            return b"%b\x2a%b%b\x30%b" % (head, varint(size), value, varint(lease))
-        return b"%b\x2a%b%b" % (head, varint(size), value)
-    return head + b"\x30" + varint(lease) if lease else head
+    head = b"%b\x10%b%b\x20%b" % (encode_tombstone(key), varint(create), mod, varint(version))
+    tail = b"\x30" + varint(lease) if lease else b""
+    if not value:
+        return head + tail
+    return b"".join((head, b"\x2a", varint(len(value)), value, tail))
 
 
 def encode_tombstone(key: bytes) -> bytes:

@@ -128,7 +128,7 @@ def _range(
             stored = store.value(record[:PUT_ROW_BYTES])
             if request.keys_only:
                 stored = without_value(stored)
-            return head + _KVS[len(stored)] + stored + b"\x20\x01"
+            return b"".join((head, _KVS[len(stored)], stored, b"\x20\x01"))
     return _range_many(store, request, revision if 0 < revision < newest else 0, head, inline)
 
 

@@ -3,6 +3,7 @@
 from typing import Final
 
 from kvorum.errors import DecodeError
+from kvorum.proto.raftpb import Entry, decode_entry
 
 NUMBER_BYTES: Final = 8
 
@@ -56,16 +57,26 @@ class PeerBuffer:
         Raises:
             DecodeError: its length exceeds `size_max`, which is checked before its data arrives.
         """
+        start = self._skip_block(size_max)
+        return None if start < 0 else self._data[start : self._at]
+
+    def entry(self, size_max: int) -> Entry | None:
+        """Read a block that is a Raft entry. Raises DecodeError."""
+        start = self._skip_block(size_max)
+        return None if start < 0 else decode_entry(self._data, start, self._at)
+
+    def _skip_block(self, size_max: int) -> int:
+        """Consume a block, and return where its data starts; -1 if it is incomplete."""
         size = self.number()
         if size is None:
-            return None
+            return -1
         if size > size_max:
             raise DecodeError("rafthttp: error limit exceeded")  # stock's text
         self._at -= NUMBER_BYTES
         if not self._has(NUMBER_BYTES + size):
-            return None
+            return -1
         self._at += NUMBER_BYTES + size
-        return self._data[self._at - size : self._at]
+        return self._at - size
 
     def rest(self) -> bytes:
         """Return and clear all unconsumed bytes."""

@@ -132,10 +132,10 @@ class MsgAppDecoder:
         if count > ENTRIES_MAX:
             raise DecodeError(f"{count} entries were announced, {ENTRIES_MAX} are allowed")
         while len(entries) < count:
-            block = buffer.block(MESSAGE_BYTES_MAX)
-            if block is None:
+            entry = buffer.entry(MESSAGE_BYTES_MAX)
+            if entry is None:
                 return None
-            entries.append(Entry.decode(block))
+            entries.append(entry)
         commit = buffer.number()
         if commit is None:
             return None

@@ -17,7 +17,7 @@ from kvorum.proto import strict
 from kvorum.proto.etcdserver_pb2 import Request as V2Request
 from kvorum.proto.raft_internal_pb2 import InternalRaftRequest
 from kvorum.proto.rpc_pb2 import PutRequest
-from kvorum.proto.wire import CONTINUED, delimited, varint
+from kvorum.proto.wire import continued, delimited, varint
 
 PUT: Final = b"\x22"
 DELETE_RANGE: Final = b"\x2a"
@@ -128,7 +128,7 @@ def encode(tag: bytes, request: bytes, request_id: int, auth_fields: bytes = b""
         header = b"\x08%b%b" % (varint(request_id), auth_fields)
         return b"%b%b%b%b%b%b" % (tag, size, request, _HEADER, varint(len(header)), header)
     head, last_digits = _around_digits(request_id >> 14)
-    return b"".join((tag, size, request, head, CONTINUED[request_id & 0x3FFF], last_digits))
+    return b"".join((tag, size, request, head, continued(request_id), last_digits))
 
 
 @lru_cache(maxsize=64)

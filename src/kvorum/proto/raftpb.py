@@ -105,43 +105,40 @@ class Entry:
 
     @classmethod
     def decode(cls, data: bytes) -> Entry:
-        return _quick_entry(data) or _any_entry(data)
+        return decode_entry(data, 0, len(data))
 
 
-def _quick_entry(data: bytes) -> Entry | None:
+def decode_entry(data: bytes, start: int, end: int) -> Entry:
+    """Decode the entry in `data[start:end]`, without copying that first."""
+    return _quick_entry(data, start, end) or _any_entry(data[start:end])
+
+
+def _quick_entry(data: bytes, at: int, end: int) -> Entry | None:
     """Decode an entry in etcd's encoding with typical field sizes, or return None.
 
-    It takes 1.0 µs against 3.3 for `_any_entry`, on every entry at startup and on a follower.
+    It takes a third of the time of `_any_entry`, on every entry at startup and on a follower.
     """
-    size = len(data)
-    if (
-        size < 9
-        or data[0] != 0x08
-        or data[1] > 2
-        or data[2] != 0x10
-        or data[3] >= 0x80
-        or data[4] != 0x18
-    ):
+    if end - at < 9:
         return None
-    index, place = data[5], 6
+    kind, term, index, place = data[at + 1], data[at + 3], data[at + 5], at + 6
+    if data[at] != 0x08 or kind > 2 or data[at + 2] != 0x10 or term >= 0x80 or data[at + 4] != 0x18:
+        return None
     if index >= 0x80:
-        index, place = (index & 0x7F) | (data[6] << 7), 7
-        if data[6] >= 0x80:
-            index, place = (index & 0x3FFF) | (data[7] << 14), 8
-            if data[7] >= 0x80:
-                index, place = (index & 0x1FFFFF) | (data[8] << 21), 9
-                if data[8] >= 0x80:
+        index, place = (index & 0x7F) | (data[place] << 7), place + 1
+        if index >= 0x4000:
+            index, place = (index & 0x3FFF) | (data[place] << 14), place + 1
+            if index >= 0x20_0000:
+                index, place = (index & 0x1F_FFFF) | (data[place] << 21), place + 1
+                if index >= 0x1000_0000:
                     return None
-    if size < place + 3 or data[place] != 0x22:
+    if end < place + 3 or data[place] != 0x22:
         return None
     length, start = data[place + 1], place + 2
     if length >= 0x80:
-        length, start = (length & 0x7F) | (data[place + 2] << 7), place + 3
-        if data[place + 2] >= 0x80:
+        length, start = (length & 0x7F) | (data[start] << 7), start + 1
+        if length >= 0x4000:
             return None
-    if start + length != size:
-        return None
-    return Entry(data[1], data[3], index, data[start:])
+    return Entry(kind, term, index, data[start:end]) if start + length == end else None
 
 
 def _any_entry(data: bytes) -> Entry:
@@ -517,7 +514,7 @@ def _quick_message(data: bytes, cache: EntryCache | None) -> Message | None:
         offset = start + size
         if offset > len(data):
             return None
-        entries.append(Entry.decode(data[start:offset]))
+        entries.append(decode_entry(data, start, offset))
     tail = _TAIL.fullmatch(data, offset)
     if tail is None:
         return None
@@ -596,4 +593,5 @@ __all__ = [
     "MessageType",
     "Snapshot",
     "SnapshotMetadata",
+    "decode_entry",
 ]

@@ -12,28 +12,32 @@ from kvorum.errors import DecodeError
 
 UINT64_MASK: Final = (1 << 64) - 1
 _ONE_BYTE: Final = [bytes((n,)) for n in range(0x80)]
-_MORE_FOLLOW = [bytes((n | 0x80,)) for n in range(0x80)]
-# Built by concatenation: encoding each would add 10 ms to startup.
-_TWO_BYTES = [low + high for high in _ONE_BYTE for low in _MORE_FOLLOW]
-CONTINUED: Final = [low + high for high in _MORE_FOLLOW for low in _MORE_FOLLOW]
-"""Each number below 0x4000 as two bytes with continuation bits.
-
-A revision up to 2^28 then takes two lookups (150 ns) instead of a loop (600 ns).
-"""
-LAST: Final = _ONE_BYTE + _TWO_BYTES[0x80:]
-"""Each number below 0x4000 as a varint."""
 
 
 def varint(value: int) -> bytes:
-    """Encode a 64-bit integer as a varint. A negative one takes 10 bytes."""
-    if 0 <= value < 0x4000:
-        return LAST[value]
+    """Encode a 64-bit integer as a varint. A negative one takes 10 bytes.
+
+    It spreads the groups of seven bits over bytes. Larger tables would miss the CPU's caches.
+    """
+    if 0 <= value < 0x80:
+        return _ONE_BYTE[value]
     if value < 0:
         return varint(value & UINT64_MASK)
+    low = value & 0x7F | (value & 0x3F80) << 1
+    if value < 0x4000:
+        return (low | 0x80).to_bytes(2, "little")
+    low |= (value & 0x1F_C000) << 2
+    if value < 0x20_0000:
+        return (low | 0x8080).to_bytes(3, "little")
+    low |= (value & 0xFE0_0000) << 3
     if value < 0x1000_0000:
-        return CONTINUED[value & 0x3FFF] + LAST[value >> 14]
-    low = CONTINUED[value & 0x3FFF] + CONTINUED[value >> 14 & 0x3FFF]
-    return low + (LAST[value >> 28] if value < 0x400_0000_0000 else varint(value >> 28))
+        return (low | 0x80_8080).to_bytes(4, "little")
+    return (low | 0x8080_8080).to_bytes(4, "little") + varint(value >> 28)
+
+
+def continued(value: int) -> bytes:
+    """Encode the low 14 bits of a number as the first two bytes of a longer varint."""
+    return (value & 0x7F | (value & 0x3F80) << 1 | 0x8080).to_bytes(2, "little")
 
 
 def delimited(tag: bytes, payload: bytes) -> bytes:
@@ -60,7 +64,7 @@ def read_varint(data: bytes, offset: int) -> tuple[int, int]:
                 raise DecodeError("varint is longer than 64 bits")
     except IndexError:
         raise DecodeError("unexpected end inside a varint") from None
-    if result > UINT64_MASK:
+    if shift > 56 and result > UINT64_MASK:  # compiled code has to box both for the comparison
         raise DecodeError("varint is longer than 64 bits")
     return result, offset
 

@@ -36,12 +36,9 @@ LENGTH: Final = Struct("<Q")
 _PADDING: Final = [bytes(n) for n in range(8)]
 # The length field's flag bits, by padding size.
 PADDING_FLAG: Final = [0] + [(0x80 | n) << 56 for n in range(1, 8)]
+_FLAG_BYTE: Final = [bytes((flag >> 56,)) for flag in PADDING_FLAG]
 
 extend_crc: Final[Callable[[int, bytes], int]] = google_crc32c.extend
-
-# Two varint bytes at a time: with both continuation bits set, and at the end of a number.
-_INNER: Final = wire.CONTINUED
-_LAST: Final = wire.LAST
 
 
 @dataclass(frozen=True, slots=True)
@@ -96,8 +93,8 @@ class Encoder:
     def entries(self, entries: Iterable[Entry]) -> list[bytes]:
         """Encode the frames of `entries`, as parts to be joined.
 
-        Hot: 1.1 µs per entry of 200 bytes. So it inlines `Entry.encode`, and reuses the prefix that
-        entries of one term share.
+        Hot. So it inlines `Entry.encode`, reuses the prefix that entries of one term share, and
+        does not copy their data.
         """
         chunks: list[bytes] = []
         crc = self.crc
@@ -107,33 +104,26 @@ class Encoder:
             if entry.term != term or entry.type != kind:
                 kind, term = entry.type, entry.term
                 head = b"\x08%b\x10%b\x18" % (varint(kind), varint(term))
-            data = entry.data
+            start, data = head + varint(entry.index), entry.data
             if data is None:
-                body = head + varint(entry.index)
+                data = b""
             else:
-                body = b"".join((head, varint(entry.index), b'"', varint(len(data)), data))
-            crc = extend_crc(crc, body)
-            if crc < 0x1000_0000:
-                digits = varint(crc)
-            else:
-                digits = _INNER[crc & 0x3FFF] + _INNER[crc >> 14 & 0x3FFF] + _LAST[crc >> 28]
-            start = b"\x08\x02\x10%b\x1a%b" % (digits, varint(len(body)))
-            size = len(start) + len(body)
-            padding = -size & 7
-            chunks += (
-                LENGTH.pack(size | PADDING_FLAG[padding]),
-                start,
-                body,
-                _PADDING[padding],
-            )
+                start = b'%b"%b' % (start, varint(len(data)))
+            crc = extend_crc(extend_crc(crc, start), data)
+            start = b"\x08\x02\x10%b\x1a%b%b" % (varint(crc), varint(len(start) + len(data)), start)
+            size = len(start) + len(data)
+            chunks += (_length_field(size), start, data, _PADDING[-size & 7])
         self.crc = crc
         return chunks
 
 
 def frame(record: bytes) -> bytes:
     """Add the length field and padding to a record."""
-    padding = -len(record) & 7
-    return LENGTH.pack(len(record) | PADDING_FLAG[padding]) + record + _PADDING[padding]
+    return _length_field(len(record)) + record + _PADDING[-len(record) & 7]
+
+
+def _length_field(size: int) -> bytes:
+    return size.to_bytes(LENGTH_BYTES - 1, "little") + _FLAG_BYTE[-size & 7]
 
 
 def crc_frame(crc: int) -> bytes:

@@ -222,7 +222,7 @@ class Wal:
             return
         if entries:
             self._written_index = entries[-1].index
-        self._append(b"".join(chunks), sync=must_sync)
+        self._append(chunks, sync=must_sync)
 
     def save_snapshot(self, snapshot: WalSnapshot) -> None:
         """Append and fsync the record of a saved `.snap` file.
@@ -231,17 +231,18 @@ class Wal:
             WalFailedError: this or an earlier write failed.
         """
         self._written_index = max(self._written_index, snapshot.index)
-        self._append(self._encoder.record(SNAPSHOT, snapshot.encode()), sync=True)
+        self._append([self._encoder.record(SNAPSHOT, snapshot.encode())], sync=True)
 
-    def _append(self, data: bytes, *, sync: bool) -> None:
+    def _append(self, chunks: list[bytes], *, sync: bool) -> None:
         assert not self._closed
         if self._failure is not None:
             raise self._failed() from self._failure
         try:
-            end = self._offset + len(data)
+            end = self._offset + sum([len(chunk) for chunk in chunks])
             if end > self._filled:
-                data += _ZEROS[: max(self._segment_bytes - end, 0)]
-                self._filled = self._offset + len(data)
+                chunks.append(_ZEROS[: max(self._segment_bytes - end, 0)])
+                self._filled = end + len(chunks[-1])
+            data = b"".join(chunks)
             started_s = monotonic()
             files.write_all(self._fd, data, self._offset)
             written_s = monotonic()

@@ -1,7 +1,7 @@
 from random import Random
 
 import pytest
-from hypothesis import example, given
+from hypothesis import given
 from hypothesis import strategies as st
 
 from kvorum.errors import CorruptionError
@@ -26,12 +26,13 @@ KEYS = st.one_of(st.binary(max_size=20), st.integers(120, 300).map(lambda n: b"k
 
 
 @given(value=st.integers(-(1 << 63), (1 << 64) - 1))
-@example(0x3FFF)
-@example(0x4000)
-@example(0xFFFFFFF)
-@example(0x10000000)
 def test_varint_matches_protobuf(value: int) -> None:
     assert b"\x08" + varint(value) == Request(ID=value % (1 << 64)).SerializeToString()
+
+
+def test_varint_matches_protobuf_at_each_length() -> None:
+    for value in [(1 << bits) - less for bits in range(64) for less in (0, 1)]:
+        assert b"\x08" + varint(value) == Request(ID=value).SerializeToString()
 
 
 @given(

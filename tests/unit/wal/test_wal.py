@@ -301,7 +301,7 @@ def test_segments_of_another_wal_are_rejected(tmp_path: Path) -> None:
 )
 def test_unexpected_record_is_rejected(directory: Path, kind: int, error: str) -> None:
     with create(directory) as wal:
-        wal._append(wal._encoder.record(kind, b"\x08\x63"), sync=True)
+        wal._append([wal._encoder.record(kind, b"\x08\x63")], sync=True)
     with pytest.raises(CorruptionError, match=error):
         contents(directory)
 

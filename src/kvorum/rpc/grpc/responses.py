@@ -96,10 +96,10 @@ def send_ok(stream: Stream, response: bytes) -> bool:
         return False
     connection.window -= size
     connection.sent_since_ping = True
-    # Join four chunks with the stream ID: packing or formatting takes twice as long.
     middle, prefix = _AROUND.get(length) or _around(length)
-    chunks = (_FIRST_FRAME, middle, prefix + response + _LAST_FRAME, _SHORTEST_OK)
-    connection.emit_whole(stream, stream.id.to_bytes(4, "big").join(chunks))
+    id_ = stream.id.to_bytes(4, "big")
+    chunks = (_FIRST_FRAME, id_, middle, id_, prefix, response, _LAST_FRAME, id_, _SHORTEST_OK)
+    connection.emit_whole(stream, b"".join(chunks))
     return True
 
 

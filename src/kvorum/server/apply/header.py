@@ -3,7 +3,7 @@
 Source: docs/facts/client.md, "Messages".
 """
 
-from kvorum.proto.wire import CONTINUED, delimited, varint
+from kvorum.proto.wire import continued, delimited, varint
 
 
 class Headers:
@@ -34,7 +34,7 @@ class Headers:
             self._start = b"\x0a%c%b\x18" % (size, self._head)
             self._end = last
         if high:
-            self._cached = self._start + CONTINUED[revision & 0x3FFF] + self._end
+            self._cached = self._start + continued(revision) + self._end
         else:
             self._cached = delimited(b"\x0a", self._head + b"\x18" + varint(revision) + self._tail)
         return self._cached
