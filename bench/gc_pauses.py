@@ -26,7 +26,7 @@ def report(state: str) -> None:
     def pause_ms() -> float:
         start_s = time.thread_time()
         gc.collect()
-        garbage._trim_heap()
+        garbage.trim_heap()
         return 1000 * (time.thread_time() - start_s)
 
     pauses = [pause_ms() for _ in range(5)]

@@ -7,6 +7,9 @@ import tempfile
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 from pathlib import Path
+lazy import ctypes
+lazy import fcntl
+lazy import logging
 
 _SYNC_FILE_RANGE_WRITE = 2
 
@@ -36,8 +39,6 @@ def lock_directory(path: Path) -> Iterator[None]:
     if sys.platform == "win32":  # it has no flock
         yield
         return
-    import fcntl  # noqa: PLC0415 - Windows lacks it
-
     fd = os.open(path, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
     try:
         fcntl.flock(fd, fcntl.LOCK_EX)
@@ -62,9 +63,7 @@ def start_writeback(path: str | Path) -> None:
     It would otherwise collect gigabytes, and then stall every fsync on that disk, also the WAL's.
     """
     if sys.platform == "linux":
-        import ctypes  # noqa: PLC0415 - 3 ms that a short command need not spend
-
-        with suppress(OSError), open(path, "rb") as file:
+        with suppress(ImportError, OSError), open(path, "rb") as file:
             whole = ctypes.c_int64(0), ctypes.c_int64(0)
             ctypes.CDLL(None).sync_file_range(file.fileno(), *whole, _SYNC_FILE_RANGE_WRITE)
 
@@ -95,8 +94,6 @@ def discard(path: Path) -> bool:
     try:
         path.unlink(missing_ok=True)
     except OSError as error:
-        import logging  # noqa: PLC0415 - a short command need not import it
-
         error.filename = str(path)  # a pinned path has another form in system calls
         logging.getLogger(__name__).warning("failed to delete an obsolete file: %s", error)
         return False

@@ -13,6 +13,7 @@ from math import inf
 from threading import Event, Thread
 from time import monotonic, thread_time
 from typing import Final
+lazy import ctypes
 
 POLL_INTERVAL_S: Final = 0.25
 GROWTH_FACTOR: Final = 1.5
@@ -51,7 +52,7 @@ def _run(stopped: Event, statm: int | None, live_bytes: int) -> None:
         start_s = thread_time()
         gc.collect()
         is_long = statm is not None and thread_time() - start_s > MAX_TIMED_PAUSE_S
-        _trim_heap()
+        trim_heap()
         interval_s = max(MIN_INTERVAL_S, INTERVAL_PER_PAUSE * (thread_time() - start_s))
         due_s = inf if is_long else monotonic() + interval_s
         live_bytes = _anonymous_bytes(statm)
@@ -66,9 +67,7 @@ def _anonymous_bytes(statm: int | None) -> int:
     return (int(resident) - int(shared)) * mmap.PAGESIZE
 
 
-def _trim_heap() -> None:
+def trim_heap() -> None:
     """Return freed memory to the kernel. Else it would count as live, and raise each next limit."""
     with suppress(ImportError, OSError, AttributeError):  # it needs libffi and glibc
-        import ctypes  # noqa: PLC0415 - a short command never needs it
-
         ctypes.pythonapi.malloc_trim(ctypes.c_size_t(0))

@@ -16,13 +16,14 @@ from contextlib import suppress
 from io import StringIO
 from ipaddress import ip_address
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
+
+lazy from dns.exception import DNSException
+lazy from dns.nameserver import Do53Nameserver, Nameserver
+lazy from dns.query import udp_with_fallback
+lazy from dns.resolver import Resolver
 
 from kvorum.threads import start_call
-
-if TYPE_CHECKING:
-    from dns.nameserver import Nameserver
-    from dns.resolver import Resolver
 
 HOSTS: Final = Path("/etc/hosts")
 NSSWITCH_CONF: Final = Path("/etc/nsswitch.conf")
@@ -121,12 +122,10 @@ def _find_names(address: str) -> list[str]:
 
 
 def _query_ptr_records(address: str) -> list[str]:
-    from dns.exception import DNSException  # noqa: PLC0415 - slow to import, and optional
-
-    try:
+    # Few members ever need dnspython. If this thread cannot load it, the next lookup tries again.
+    with suppress(ImportError, OSError), suppress(DNSException):
         return [str(record.target) for record in dns_resolver().resolve_address(address)]
-    except DNSException:
-        return []
+    return []
 
 
 def dns_resolver(server: tuple[str, int] | None = None) -> Resolver:
@@ -135,8 +134,6 @@ def dns_resolver(server: tuple[str, int] | None = None) -> Resolver:
     Raises:
         dns.exception.DNSException: The system's configuration is invalid.
     """
-    from dns.resolver import Resolver  # noqa: PLC0415
-
     resolver = Resolver(configure=sys.platform == "win32" and server is None)
     resolver.timeout = QUERY_TIMEOUT_S
     if server is None and not resolver.nameservers:
@@ -158,8 +155,6 @@ def dns_resolver(server: tuple[str, int] | None = None) -> Resolver:
 
 def _name_server(address: str, port: int) -> Nameserver:
     """Return a name server that fails at once if it is not running, so that the next is asked."""
-    from dns.nameserver import Do53Nameserver  # noqa: PLC0415
-    from dns.query import udp_with_fallback  # noqa: PLC0415
 
     class Connected(Do53Nameserver):
         def query(self, request: Any, timeout: float, *_: Any, **__: Any) -> Any:

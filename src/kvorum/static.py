@@ -1,6 +1,7 @@
 """Names of `typing` that only the type checker reads, without the import's cost at run time.
 
-For the modules that a short run of etcdctl loads: see docs/internals/hot-path.md.
+For the compiled modules that a short run of etcdctl loads, which cannot import lazily, and for a
+Protocol's base class there: see docs/internals/hot-path.md.
 """
 
 TYPE_CHECKING = False

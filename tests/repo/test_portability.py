@@ -36,6 +36,7 @@ CLIENT_PARTS = {
     "resolving",
     "static",
     "threads",
+    "version",
 }
 
 ELSEWHERE = f"""

@@ -268,11 +268,11 @@ def test_no_pinned_path_is_turned_into_its_name() -> None:
 
 
 def imported(tree: ast.AST) -> Iterator[str]:
-    """Modules that run for this one; what only a type checker reads is left out."""
+    """Modules that are loaded with this one."""
     for node in ast.iter_child_nodes(tree):
         if isinstance(node, ast.If) and getattr(node.test, "id", "") == "TYPE_CHECKING":
             continue
-        if isinstance(node, ast.ImportFrom) and node.module:
+        if isinstance(node, ast.ImportFrom) and node.module and not node.is_lazy:
             yield from (f"{node.module}.{one.name}" for one in node.names)
         if not isinstance(node, ast.expr):
             yield from imported(node)

@@ -4,14 +4,11 @@ from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from functools import partial
 from random import Random
-from typing import TYPE_CHECKING
 
 from tests.simulation.situations import situation
 from tests.simulation.world import lies
-
-if TYPE_CHECKING:
-    from tests.simulation.cluster import Simulation
-    from tests.simulation.world.machine import Machine
+lazy from tests.simulation.cluster import Simulation
+lazy from tests.simulation.world.machine import Machine
 
 SECOND_CRASH = situation("a member crashes while it recovers")
 REFUSED_START = situation("a member refuses to start on a damaged disk")

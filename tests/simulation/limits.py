@@ -10,10 +10,8 @@ from collections.abc import Iterator
 from functools import cache
 from random import Random
 from types import FunctionType, ModuleType
-from typing import TYPE_CHECKING
 
-if TYPE_CHECKING:
-    from tests.simulation.world.seams import Patches
+lazy from tests.simulation.world.seams import Patches
 
 SHRUNK = {
     "auth.jwt_token.VERIFIED_MAX": (1,),

@@ -6,11 +6,9 @@ that a member logs are declared here.
 
 from collections import Counter
 from collections.abc import Iterator
-from typing import TYPE_CHECKING
 
-if TYPE_CHECKING:
-    from tests.simulation.cluster import Simulation
-    from tests.simulation.world.machine import Machine
+lazy from tests.simulation.cluster import Simulation
+lazy from tests.simulation.world.machine import Machine
 
 DECLARED: dict[str, bool] = {}
 """Each situation, and whether it has pairs."""

@@ -53,7 +53,7 @@ def old_garbage() -> weakref.ref[Cycle]:
 def test_old_cycle_is_collected(trigger: str, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(garbage, "MIN_INTERVAL_S", 0 if trigger == "time" else 2 * TIMEOUT_S)
     monkeypatch.setattr(garbage, "GROWTH_FACTOR", 1.01 if trigger == "growth" else 1000)
-    garbage._trim_heap()  # memory that earlier tests have freed would hide the growth
+    garbage.trim_heap()  # memory that earlier tests have freed would hide the growth
     with collector_off(), garbage.collecting_garbage():
         reference = old_garbage()
         reference().data = b"x" * (64 << 20)

@@ -15,7 +15,7 @@ import json
 import math
 import re
 from collections.abc import Callable, Mapping
-from typing import TYPE_CHECKING, Any, Final, final
+from typing import Any, Final, final
 
 from kvorum.auth.authorizer import AuthInfo
 from kvorum.auth.options import JwtOptions
@@ -23,9 +23,7 @@ from kvorum.errors import Code, ConfigError, StatusError
 from kvorum.golang.text import NS_PER_S
 from kvorum.logs.logger import Logger
 from kvorum.proto.versions import Version
-
-if TYPE_CHECKING:
-    from kvorum.auth.jwt_keys import KeyPair, Secret
+lazy from kvorum.auth.jwt_keys import KeyPair, Secret, load_keys
 
 VERIFIED_MAX: Final = 10_000
 """The size of the cache of verified tokens. A signature check takes 30 to 300 µs."""
@@ -160,8 +158,6 @@ def load_jwt_tokens(
     Raises:
         ConfigError: a key is missing or unusable.
     """
-    from kvorum.auth.jwt_keys import load_keys  # noqa: PLC0415 - 60 ms that only JWTs need
-
     if options.unknown:
         log.warn("unknown JWT options", keys=options.unknown)
     try:

@@ -6,6 +6,8 @@ import secrets
 from functools import cache
 from typing import Final, final
 
+import bcrypt
+
 PASSWORD_BYTES_MAX: Final = 72
 """bcrypt ignores any further bytes."""
 
@@ -18,15 +20,11 @@ REMEMBERED_MAX: Final = 10_000
 
 def hash_password(password: bytes, cost: int = COST) -> bytes:
     """Hash a password with a new salt. Deliberately slow: 50 ms or more."""
-    import bcrypt  # noqa: PLC0415 - most members have no passwords
-
     return bcrypt.hashpw(password[:PASSWORD_BYTES_MAX], bcrypt.gensalt(cost, b"2a"))
 
 
 def is_password(password: bytes, hashed: bytes) -> bool:
     """Verify a password against its hash. As slow as `hash_password`."""
-    import bcrypt  # noqa: PLC0415 - see above
-
     try:
         return bcrypt.checkpw(password[:PASSWORD_BYTES_MAX], hashed)
     except ValueError:  # not a bcrypt hash: nothing matches it

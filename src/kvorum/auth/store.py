@@ -9,7 +9,8 @@ Source: responses, Raft entries and rows of stock 3.4.23, 3.5.1 and 3.6.
 
 import re
 from binascii import a2b_base64
-from typing import TYPE_CHECKING, Final, final
+from collections.abc import Callable
+from typing import Final, final
 
 from google.protobuf.message import DecodeError as ProtobufDecodeError
 
@@ -46,23 +47,18 @@ from kvorum.storage.buckets import (
     decode_u64,
     encode_u64,
 )
-
-if TYPE_CHECKING:
-    from collections.abc import Callable
-
-    from kvorum.proto.raft_auth_pb2 import (
-        AuthRoleAddRequest,
-        AuthRoleDeleteRequest,
-        AuthRoleGrantPermissionRequest,
-        AuthRoleRevokePermissionRequest,
-        AuthUserAddRequest,
-        AuthUserChangePasswordRequest,
-        AuthUserDeleteRequest,
-        AuthUserGrantRoleRequest,
-        AuthUserRevokeRoleRequest,
-    )
-    from kvorum.storage.backend import Backend
-
+lazy from kvorum.proto.raft_auth_pb2 import (
+    AuthRoleAddRequest,
+    AuthRoleDeleteRequest,
+    AuthRoleGrantPermissionRequest,
+    AuthRoleRevokePermissionRequest,
+    AuthUserAddRequest,
+    AuthUserChangePasswordRequest,
+    AuthUserDeleteRequest,
+    AuthUserGrantRoleRequest,
+    AuthUserRevokeRoleRequest,
+)
+lazy from kvorum.storage.backend import Backend
 
 ROOT: Final = b"root"
 """The name of the superuser and of its role."""

@@ -12,10 +12,7 @@ Source: pid_namespaces(7); PEP 540, for `ignore_locale`.
 import _signal as signal  # type: ignore[import-not-found]  # `signal` imports `enum`: several ms
 import os
 import sys
-
-TYPE_CHECKING = False  # see kvorum.cli.shared
-if TYPE_CHECKING:
-    from typing import NoReturn
+lazy from typing import NoReturn
 
 
 def is_init() -> bool:

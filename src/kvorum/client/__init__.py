@@ -10,67 +10,43 @@ as the classes in `kvorum.errors`, and transport errors as those in `kvorum.clie
 """
 
 # Names are loaded on first use, so that `calls.blocking` can be imported without asyncio.
-TYPE_CHECKING = False
-if TYPE_CHECKING:
-    from kvorum.client.cache import Change, PrefixCache
-    from kvorum.client.calls.endpoint import Endpoint, TlsUse, parse_endpoint
-    from kvorum.client.calls.tls import TlsOptions
-    from kvorum.client.calls.transport import Failure
-    from kvorum.client.client import Client
-    from kvorum.client.concurrency.election import Election, ElectionHold
-    from kvorum.client.concurrency.mutex import Mutex, MutexHold
-    from kvorum.client.concurrency.session import Session
-    from kvorum.client.errors import (
-        ClientClosedError,
-        ClusterRestoredError,
-        ConnectDeadlineError,
-        ConnectionFailedError,
-        ConnectionLostError,
-        DeadlineExceededError,
-        LockLostError,
-        TransportError,
-        describe,
-        describe_status,
-    )
-    from kvorum.client.keepalive import KeepAlive
-    from kvorum.client.maintenance import SnapshotPart
-    from kvorum.client.mirror import Mirror
-    from kvorum.client.options import ClientOptions, WatchLimits
-    from kvorum.client.txn import (
-        Txn,
-        compare_create,
-        compare_lease,
-        compare_mod,
-        compare_value,
-        compare_version,
-        op_delete,
-        op_get,
-        op_put,
-    )
-    from kvorum.client.watcher import Watcher
-    from kvorum.proto.ranges import EVERYTHING_AFTER, from_key_range, prefix_end, prefix_range
-else:
-    _MODULES = (
-        *(".errors", "..proto.ranges", ".options", ".calls.tls", ".calls.endpoint", ".txn"),
-        *(".client", ".cache", ".keepalive", ".maintenance", ".mirror"),
-        *(".concurrency.election", ".concurrency.mutex"),
-    )
-    """The first that has a name supplies it."""
-
-    def __getattr__(name: str) -> object:
-        from contextlib import suppress  # noqa: PLC0415
-        from importlib import import_module  # noqa: PLC0415
-
-        for module in _MODULES if name in __all__ else ():
-            if (value := getattr(import_module(module, __name__), name, None)) is not None:
-                return globals().setdefault(name, value)
-        with suppress(ModuleNotFoundError):
-            return import_module(f"{__name__}.{name}")
-        raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
-
-    def __dir__() -> list[str]:
-        return sorted({*globals(), *__all__})
-
+lazy from kvorum.client.cache import Change, PrefixCache
+lazy from kvorum.client.calls.endpoint import Endpoint, TlsUse, parse_endpoint
+lazy from kvorum.client.calls.tls import TlsOptions
+lazy from kvorum.client.calls.transport import Failure
+lazy from kvorum.client.client import Client
+lazy from kvorum.client.concurrency.election import Election, ElectionHold
+lazy from kvorum.client.concurrency.mutex import Mutex, MutexHold
+lazy from kvorum.client.concurrency.session import Session
+lazy from kvorum.client.errors import (
+    ClientClosedError,
+    ClusterRestoredError,
+    ConnectDeadlineError,
+    ConnectionFailedError,
+    ConnectionLostError,
+    DeadlineExceededError,
+    LockLostError,
+    TransportError,
+    describe,
+    describe_status,
+)
+lazy from kvorum.client.keepalive import KeepAlive
+lazy from kvorum.client.maintenance import SnapshotPart
+lazy from kvorum.client.mirror import Mirror
+lazy from kvorum.client.options import ClientOptions, WatchLimits
+lazy from kvorum.client.txn import (
+    Txn,
+    compare_create,
+    compare_lease,
+    compare_mod,
+    compare_value,
+    compare_version,
+    op_delete,
+    op_get,
+    op_put,
+)
+lazy from kvorum.client.watcher import Watcher
+lazy from kvorum.proto.ranges import EVERYTHING_AFTER, from_key_range, prefix_end, prefix_range
 
 __all__ = [
     "EVERYTHING_AFTER",

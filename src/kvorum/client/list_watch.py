@@ -3,7 +3,6 @@
 import asyncio
 from collections.abc import Callable
 from operator import itemgetter
-from typing import TYPE_CHECKING
 
 from kvorum.client.background import result_of, stop
 from kvorum.client.calls.call import Timeout
@@ -15,10 +14,7 @@ from kvorum.client.watcher import Watcher
 from kvorum.errors import CompactedError, DatabaseDamagedError, FutureRevisionError, WireError
 from kvorum.proto.kv_pb2 import Event, KeyValue
 from kvorum.proto.rpc_pb2 import RangeRequest, RangeResponse, WatchResponse
-
-if TYPE_CHECKING:
-    from kvorum.client.client import Client
-
+lazy from kvorum.client.client import Client
 
 type Difference[VersionT: Version] = list[tuple[bytes, VersionT | None, KeyValue | None]]
 """For each key that has changed, in key order: what was kept of it, and what the store has."""

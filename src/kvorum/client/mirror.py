@@ -1,16 +1,13 @@
 """List-then-watch of a prefix, as in etcd's `mirror.Syncer`."""
 
 from collections.abc import AsyncGenerator
-from typing import TYPE_CHECKING
 
 from kvorum.client.pages import Pages
 from kvorum.proto.kv_pb2 import KeyValue
 from kvorum.proto.ranges import EVERYTHING_AFTER, prefix_end
 from kvorum.proto.rpc_pb2 import ResponseHeader
-
-if TYPE_CHECKING:
-    from kvorum.client.client import Client
-    from kvorum.client.watcher import Watcher
+lazy from kvorum.client.client import Client
+lazy from kvorum.client.watcher import Watcher
 
 
 class Mirror:

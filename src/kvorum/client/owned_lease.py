@@ -2,15 +2,12 @@
 
 import asyncio
 from collections.abc import Callable
-from typing import TYPE_CHECKING
 
 from kvorum.client.background import result_of, stop
 from kvorum.client.errors import ClientClosedError, DeadlineExceededError
-
-if TYPE_CHECKING:
-    from kvorum.client.client import Client
-    from kvorum.client.keepalive import KeepAlive
-    from kvorum.proto.rpc_pb2 import LeaseGrantResponse
+lazy from kvorum.client.client import Client
+lazy from kvorum.client.keepalive import KeepAlive
+lazy from kvorum.proto.rpc_pb2 import LeaseGrantResponse
 
 
 class OwnedLease:

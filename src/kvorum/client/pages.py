@@ -6,16 +6,14 @@ fixed size would cost it quadratic time.
 
 from contextlib import suppress
 from time import monotonic
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from kvorum.client.calls.call import DEFAULT, Timeout
 from kvorum.client.errors import ConnectDeadlineError, DeadlineExceededError
 from kvorum.errors import Code, CompactedError, WireError, status_of
 from kvorum.proto.kv_pb2 import KeyValue
 from kvorum.proto.rpc_pb2 import RangeResponse, ResponseHeader
-
-if TYPE_CHECKING:
-    from kvorum.client.client import Client
+lazy from kvorum.client.client import Client
 
 PAGE_KEYS: Final = 1000
 """The size of the first page, and of the smallest."""

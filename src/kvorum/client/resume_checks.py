@@ -9,15 +9,13 @@ import asyncio
 from collections import deque
 from collections.abc import Callable, Mapping
 from functools import partial
-from typing import TYPE_CHECKING, NamedTuple, Protocol
+from typing import NamedTuple, Protocol
 
 from kvorum.client.background import spawn
 from kvorum.client.errors import ClusterRestoredError
 from kvorum.client.watcher import Watcher
 from kvorum.proto.kv_pb2 import Event, KeyValue
-
-if TYPE_CHECKING:
-    from kvorum.client.client import Client
+lazy from kvorum.client.client import Client
 
 
 class Version(Protocol):

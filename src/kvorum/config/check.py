@@ -6,7 +6,6 @@ Source: docs/facts/flags.md, "Invalid settings"; order and texts checked against
 import ipaddress
 from collections.abc import Iterable
 from dataclasses import fields
-from typing import TYPE_CHECKING
 
 from kvorum.auth.options import check_auth
 from kvorum.cluster.urls import escaped, parse_url, split_url
@@ -19,9 +18,7 @@ from kvorum.mvcc.retention import parse_retention
 from kvorum.option import OPTION, Option, Options, flag_name
 from kvorum.proto.versions import Version, server_version
 from kvorum.server.options import CLUSTER_STATES, V2_PHASES
-
-if TYPE_CHECKING:
-    from kvorum.config.config import Config
+lazy from kvorum.config.config import Config
 
 ELECTION_TIMEOUT_MS_MAX = 50_000
 ELECTION_TO_HEARTBEAT_MIN = 5

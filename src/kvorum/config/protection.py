@@ -10,20 +10,16 @@ peers that have already moved to `https`.
 
 import ipaddress
 import re
-from collections.abc import Iterator, Mapping
+from collections.abc import Container, Iterator, Mapping
 from contextlib import suppress
 from enum import Enum
-from typing import TYPE_CHECKING, Any, NamedTuple
+from typing import Any, NamedTuple
 
 from kvorum.cluster.urls import escaped, parse_url
 from kvorum.config.values import parse_bool
 from kvorum.errors import ConfigError
 from kvorum.golang.quote import quote
-
-if TYPE_CHECKING:
-    from collections.abc import Container
-
-    from kvorum.config.config import Config
+lazy from kvorum.config.config import Config
 
 
 class UnprotectedError(ConfigError):

@@ -14,6 +14,8 @@ import json
 from pathlib import Path
 from typing import Any, Final
 
+lazy from google.protobuf.json_format import MessageToDict
+
 from kvorum.errors import ConfigError, DecodeError
 from kvorum.golang import json as gojson
 from kvorum.proto.etcdserver_pb2 import Request
@@ -87,8 +89,6 @@ class V2Data:
         if request.Method in _READING or path == _CLUSTER or path.startswith(f"{_CLUSTER}/"):
             return
         if self._keeps_requests:
-            from google.protobuf.json_format import MessageToDict  # noqa: PLC0415 - v2 data is rare
-
             self._requests.append({"index": index, **MessageToDict(request)})
         if request.Method == "DELETE":
             self._delete(request)

@@ -40,6 +40,8 @@ from kvorum.server.bootstrap import InitialState
 from kvorum.server.interfaces.peers import PeerError
 from kvorum.threads import start_call
 from kvorum.wal import exists
+lazy from kvorum.embed.discovery import discover_cluster
+lazy from kvorum.embed.discovery_srv import srv_cluster
 
 UrlsKey = Callable[[Sequence[str]], frozenset[str]]
 """Maps peer URLs to a value that is equal for two spellings of the same addresses."""
@@ -66,8 +68,6 @@ async def resolve_initial_cluster(config: Config, security: Security, log: Logge
             raise ConfigError(
                 "discovery URL should not be set when joining existing initial cluster"
             )
-        from kvorum.embed.discovery import discover_cluster  # noqa: PLC0415 - it needs the client
-
         named = await discover_cluster(config, token, log)
     else:
         named = await _configured_members(config, log)
@@ -132,8 +132,6 @@ def _unfinished() -> tuple[Bootstrap, Member]:
 async def _configured_members(config: Config, log: Logger) -> InitialMembers:
     """Return the members listed in `--initial-cluster` or in DNS SRV records."""
     if config.discovery_srv:
-        from kvorum.embed.discovery_srv import srv_cluster  # noqa: PLC0415 - it needs the client
-
         return await _resolving(partial(srv_cluster, config, log))
     return initial_cluster(config)
 

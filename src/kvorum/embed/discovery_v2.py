@@ -25,6 +25,7 @@ from kvorum.logs.logger import NO_LOG
 from kvorum.threads import start_call
 from kvorum.tls.blocking import TlsSocket
 from kvorum.tls.info import TlsInfo
+lazy from kvorum.tls.contexts import TlsClient
 
 REQUEST_S: Final = 5.0
 POLL_S: Final = 1.0
@@ -41,8 +42,6 @@ class _Handler(HTTPHandler, HTTPSHandler):
         return self.do_open(PlainConnection, req)
 
     def https_open(self, req: Request) -> HTTPResponse:
-        from kvorum.tls.contexts import TlsClient  # noqa: PLC0415 - 100 ms that only TLS needs
-
         session = TlsClient(TlsInfo(), NO_LOG).session(urlsplit(req.full_url).hostname or "")
 
         class Connection(PlainConnection):

@@ -3,7 +3,7 @@
 A background thread exports batches of spans over OTLP/gRPC, and drops spans if the collector cannot
 keep up. As in etcd, a call is traced if its `traceparent` is sampled, or else at
 `--distributed-tracing-sampling-rate` per million. The packages of the `tracing` extra are imported
-only here, on first use.
+only here, when a member with tracing starts.
 
 Source: etcd server/embed/config_tracing.go; names and attributes: otelgrpc.
 """
@@ -11,15 +11,23 @@ Source: etcd server/embed/config_tracing.go; names and attributes: otelgrpc.
 import asyncio
 import threading
 from collections.abc import Mapping
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
+
+lazy from opentelemetry.baggage.propagation import W3CBaggagePropagator
+lazy from opentelemetry.exporter.otlp.proto.grpc.trace_exporter import OTLPSpanExporter
+lazy from opentelemetry.propagators.composite import CompositePropagator
+lazy from opentelemetry.sdk.resources import Resource
+lazy from opentelemetry.sdk.trace import TracerProvider
+lazy from opentelemetry.sdk.trace.export import BatchSpanProcessor
+lazy from opentelemetry.sdk.trace.sampling import ALWAYS_OFF, ParentBased, TraceIdRatioBased
+lazy from opentelemetry.trace import SpanKind, StatusCode
+lazy from opentelemetry.trace.propagation.tracecontext import TraceContextTextMapPropagator
 
 from kvorum.config.check import SAMPLING_RATE_MAX
 from kvorum.errors import Code, ConfigError
-
-if TYPE_CHECKING:
-    from kvorum.config.config import Config
-    from kvorum.http2.headers import Headers
-    from kvorum.logs.logger import Logger
+lazy from kvorum.config.config import Config
+lazy from kvorum.http2.headers import Headers
+lazy from kvorum.logs.logger import Logger
 
 EXPORT_TIMEOUT_S: Final = 5
 CLOSE_TIMEOUT_S: Final = 3.0
@@ -73,13 +81,6 @@ class OtelTracer:
     """The OpenTelemetry implementation of `kvorum.rpc.grpc.tracing.Tracer`."""
 
     def __init__(self, tracer: Any) -> None:
-        from opentelemetry.baggage.propagation import W3CBaggagePropagator  # noqa: PLC0415
-        from opentelemetry.propagators.composite import CompositePropagator  # noqa: PLC0415
-        from opentelemetry.trace import SpanKind  # noqa: PLC0415
-        from opentelemetry.trace.propagation.tracecontext import (  # noqa: PLC0415
-            TraceContextTextMapPropagator,
-        )
-
         self._tracer = tracer
         self._kind = SpanKind.SERVER
         self._propagator = CompositePropagator(
@@ -120,8 +121,6 @@ class OtelSpan:
         self._span = span
 
     def end(self, status: int, message: str = "") -> None:
-        from opentelemetry.trace import StatusCode  # noqa: PLC0415
-
         span = self._span
         if span.is_recording():
             span.set_attribute("rpc.grpc.status_code", int(status))
@@ -135,8 +134,7 @@ def check_tracing_packages(config: Config) -> None:
     if not config.enable_distributed_tracing:
         return
     try:
-        import opentelemetry.exporter.otlp.proto.grpc.trace_exporter  # noqa: PLC0415
-        import opentelemetry.sdk.trace  # noqa: F401, PLC0415
+        _ = OTLPSpanExporter, TracerProvider  # loads them
     except ImportError as error:
         raise ConfigError(
             "--enable-distributed-tracing requires the OpenTelemetry packages: run pip install "
@@ -161,18 +159,6 @@ def open_tracing(config: Config, log: Logger) -> Tracing | None:
 
 
 def _provider(config: Config) -> Any:
-    from opentelemetry.exporter.otlp.proto.grpc.trace_exporter import (  # noqa: PLC0415
-        OTLPSpanExporter,
-    )
-    from opentelemetry.sdk.resources import Resource  # noqa: PLC0415
-    from opentelemetry.sdk.trace import TracerProvider  # noqa: PLC0415
-    from opentelemetry.sdk.trace.export import BatchSpanProcessor  # noqa: PLC0415
-    from opentelemetry.sdk.trace.sampling import (  # noqa: PLC0415
-        ALWAYS_OFF,
-        ParentBased,
-        TraceIdRatioBased,
-    )
-
     attributes = {"service.name": config.distributed_tracing_service_name}
     if config.distributed_tracing_instance_id:
         attributes["service.instance.id"] = config.distributed_tracing_instance_id

@@ -7,7 +7,8 @@ from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager
 from typing import Final
 
-from kvorum.garbage import collecting_garbage
+from kvorum.garbage import collecting_garbage, trim_heap
+lazy from kvorum.embed import memory
 
 GC_THRESHOLDS: Final = (50_000, 20, 50)
 """Rarely collect by object count: requests leave no cycles, and `garbage` watches the memory."""
@@ -44,8 +45,6 @@ class Tuning:
         """
         with self._lock:
             if mlock:
-                from kvorum.embed import memory  # noqa: PLC0415 - few need ctypes
-
                 memory.lock_memory()
                 self._undo.callback(memory.unlock_memory)
             if not self._members_count:
@@ -67,6 +66,7 @@ class Tuning:
         sys.setswitchinterval(SWITCH_INTERVAL_S)
         gc.set_threshold(*GC_THRESHOLDS)
         self._undo.enter_context(collecting_garbage())
+        trim_heap()  # also loads `ctypes`, which could fail once the member serves
         bytes(REUSED_BYTES)  # see REUSED_BYTES
 
 

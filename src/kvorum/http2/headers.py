@@ -2,8 +2,7 @@
 
 import re
 from collections.abc import Sequence
-
-from kvorum.static import Any, Final
+lazy from typing import Any, Final
 
 Headers = Sequence[tuple[bytes, bytes]]
 

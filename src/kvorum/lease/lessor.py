@@ -18,9 +18,10 @@ Invariants
 Source: docs/facts/client.md, "Leases"; docs/facts/disk.md, "Buckets"; edge cases as in stock 3.5.1.
 """
 
+from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from math import ceil, inf
-from typing import TYPE_CHECKING, Final, final
+from typing import Final, final
 
 from sortedcontainers import SortedList
 
@@ -34,11 +35,7 @@ from kvorum.histogram import Histogram, doubling
 from kvorum.lease.lease import MANY_KEYS, TTL_S_MAX, Lease, LeaseCheckpoint, decode
 from kvorum.lease.queue import LeaseQueue, spread_expiries
 from kvorum.storage.buckets import LEASE, lease_key
-
-if TYPE_CHECKING:
-    from collections.abc import Callable, Sequence
-
-    from kvorum.storage.backend import Backend
+lazy from kvorum.storage.backend import Backend
 
 TTL_SECONDS: Final = doubling(1.0, 24)
 """Histogram buckets of granted TTLs."""

@@ -4,14 +4,12 @@ An entry is current only while its lease has the same due time. So a renewal cos
 entry surfaces at the old time and is pushed again. Renewals are far more frequent than that.
 """
 
+from collections.abc import Callable, Iterable
 from heapq import heapify, heappop, heappush
 from math import inf
-from typing import TYPE_CHECKING, Final, final
+from typing import Final, final
 
-if TYPE_CHECKING:
-    from collections.abc import Callable, Iterable
-
-    from kvorum.lease.lease import Lease
+lazy from kvorum.lease.lease import Lease
 
 _STALE_MIN: Final = 1_000  # fewer stale entries are not worth removing
 

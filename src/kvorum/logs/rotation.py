@@ -201,7 +201,7 @@ class RotatedFile:
 
     def _time_of(self, stamp: str) -> datetime:
         try:
-            time = datetime.strptime(stamp, "%Y-%m-%dT%H-%M-%S.%f")
+            time = datetime.fromisoformat(stamp.replace("-", ""))  # `strptime` loads a module
         except ValueError:
             return datetime.now(UTC)  # not one of our files, so keep it
         return time.astimezone() if self._rotation.local_time else time.replace(tzinfo=UTC)

@@ -9,16 +9,14 @@ Source: docs/facts/disk.md, "Hashes".
 
 from collections import deque
 from functools import cached_property
-from typing import TYPE_CHECKING, Final, NamedTuple
+from typing import Final, NamedTuple
 
 import google_crc32c
 
 from kvorum.mvcc.hashing import HASH_CHUNK_BYTES, covered, extended
 from kvorum.mvcc.revision import first_row, is_tombstone
 from kvorum.storage.buckets import KEY
-
-if TYPE_CHECKING:
-    from kvorum.mvcc.store import Store
+lazy from kvorum.mvcc.store import Store
 
 HASHES_KEPT: Final = 10
 """Source: etcd server/storage/mvcc (hashStorageMaxSize)."""

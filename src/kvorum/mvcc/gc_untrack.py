@@ -7,11 +7,12 @@ counting still frees it.
 
 import gc
 from typing import Final
+lazy import ctypes
 
 from kvorum.mvcc.index import KeyIndex
 
 KEYS_MIN: Final = 20_000
-"""Fewer keys cost the collector only a few ms, and are not worth importing `ctypes`."""
+"""Fewer keys cost the collector only a few ms."""
 
 
 def untrack(index: KeyIndex) -> None:
@@ -19,7 +20,7 @@ def untrack(index: KeyIndex) -> None:
     if len(index.live) + len(index.dead) < KEYS_MIN:
         return
     try:
-        from ctypes import py_object, pythonapi  # noqa: PLC0415
+        forget = ctypes.pythonapi.PyObject_GC_UnTrack
     except ImportError:
         return  # a Python without libffi keeps its GC pauses
     # A SortedList is a list of short lists, with no public accessor.
@@ -27,4 +28,4 @@ def untrack(index: KeyIndex) -> None:
     lists += [chunk.keys for chunk in index.packed.chunks]
     dicts = index.records, index.histories  # Python tracks every dict
     for container in filter(gc.is_tracked, (*lists, *dicts)):
-        pythonapi.PyObject_GC_UnTrack(py_object(container))
+        forget(ctypes.py_object(container))

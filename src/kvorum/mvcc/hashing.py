@@ -10,17 +10,14 @@ Source: docs/facts/disk.md, "Hashes"; checked against live 3.5.1 and 3.4.23 memb
 from bisect import bisect_left
 from collections.abc import Container, Iterator, Sequence
 from itertools import chain
-from typing import TYPE_CHECKING
 
 import google_crc32c
 
 from kvorum.errors import CompactedError, FutureRevisionError
 from kvorum.mvcc.revision import NEVER_COMPACTED, first_row, is_tombstone, main_of
 from kvorum.storage.buckets import BUCKETS, KEY, META
-
-if TYPE_CHECKING:
-    from kvorum.mvcc.store import Store
-    from kvorum.storage.files import DatabaseFile
+lazy from kvorum.mvcc.store import Store
+lazy from kvorum.storage.files import DatabaseFile
 
 HASH_CHUNK_ROWS = 1000
 HASH_CHUNK_BYTES = 512 * 1024

@@ -20,7 +20,7 @@ from dataclasses import dataclass
 from itertools import repeat
 from pathlib import Path
 from struct import Struct
-from typing import TYPE_CHECKING, BinaryIO, Final
+from typing import BinaryIO, Final
 
 import google_crc32c
 from google.protobuf.message import DecodeError as ProtobufDecodeError
@@ -43,9 +43,7 @@ from kvorum.mvcc.record import (
 )
 from kvorum.mvcc.revision import PUT_ROW_BYTES, first_row, is_tombstone, main_of
 from kvorum.proto.key_index_pb2 import IndexHead, IndexKeys, IndexPiece
-
-if TYPE_CHECKING:
-    from kvorum.mvcc.store import Store
+lazy from kvorum.mvcc.store import Store
 
 NAME: Final = "db.keys"
 """The file's name, next to the database."""

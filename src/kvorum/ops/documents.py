@@ -6,6 +6,7 @@ from pathlib import Path
 from typing import Any
 
 from kvorum.errors import ConfigError
+lazy from kvorum.golang.yaml import YamlError, load_yaml
 
 
 def parse_mapping(content: bytes, name: str) -> dict[str, Any]:
@@ -14,8 +15,6 @@ def parse_mapping(content: bytes, name: str) -> dict[str, Any]:
     Raises:
         ConfigError: it is no YAML mapping. The text starts with `name`.
     """
-    from kvorum.golang.yaml import YamlError, load_yaml  # noqa: PLC0415 - PyYAML is slow to load
-
     try:
         document = load_yaml(content)
     except YamlError as error:

@@ -10,7 +10,7 @@ import sys
 from collections.abc import AsyncIterator, Callable, Sequence
 from dataclasses import dataclass
 from functools import partial
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 from urllib.parse import SplitResult, unquote, urlsplit
 
 import h11
@@ -21,9 +21,7 @@ from kvorum.peer.chunks import ChunkDecoder
 from kvorum.server.interfaces.peers import PeerError
 from kvorum.tls.dialer import open_stream
 from kvorum.tls.handshakes import HANDSHAKE_S_MAX
-
-if TYPE_CHECKING:
-    from kvorum.tls.contexts import TlsClient
+lazy from kvorum.tls.contexts import TlsClient
 
 HEAD_BYTES_MAX: Final = 64 * 1024
 RESPONSE_BYTES_MAX: Final = 64 * 1024 * 1024

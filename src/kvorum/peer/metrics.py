@@ -12,8 +12,8 @@ from kvorum.histogram import Histogram
 from kvorum.peer.stream_reader import StreamKind
 from kvorum.peer.stream_writer import StreamWriter
 from kvorum.peer.transport import PeerTransport
+from kvorum.server.interfaces.metrics import Values
 from kvorum.server.metrics.families import TRANSFER_SECONDS
-from kvorum.server.metrics.family import Values
 
 
 class PeerMetrics:

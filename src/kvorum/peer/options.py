@@ -11,7 +11,7 @@ from kvorum.option import Options, Section, gate, option, part
 from kvorum.proto.versions import MIN_CLUSTER_VERSION, Version
 from kvorum.server.options import ServerOptions
 
-if TYPE_CHECKING:
+if TYPE_CHECKING:  # a dataclass would load a lazy type of its field
     from kvorum.tls.contexts import TlsClient
 
 LEGACY_BEFORE: Final = Version(3, 6)

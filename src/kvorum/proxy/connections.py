@@ -5,17 +5,15 @@ All callers share the same upstream connections.
 
 from collections.abc import Callable, Mapping
 from functools import partial
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from kvorum.client.calls.transport import Transport
 from kvorum.http2.headers import Headers
 from kvorum.rpc.grpc.auth import token_of
-
-if TYPE_CHECKING:
-    from kvorum.proxy.forward import UnaryHandler
-    from kvorum.proxy.leases import Renewals
-    from kvorum.proxy.watch_broadcast import Feeds
-    from kvorum.rpc.grpc.calls import Call, CallHandler, StreamMethod, UnaryMethod
+lazy from kvorum.proxy.forward import UnaryHandler
+lazy from kvorum.proxy.leases import Renewals
+lazy from kvorum.proxy.watch_broadcast import Feeds
+lazy from kvorum.rpc.grpc.calls import Call, CallHandler, StreamMethod, UnaryMethod
 
 CALLERS_MAX: Final = 1000
 """The size of the caller table. Calls in flight keep their `Caller` when it is cleared."""

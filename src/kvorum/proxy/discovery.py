@@ -6,16 +6,15 @@ has a trusted TLS certificate for the domain.
 Source: etcd server/etcdmain (log lines).
 """
 
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from kvorum.client.calls.srv import client_priorities
 from kvorum.cluster.urls import split_url
 from kvorum.logs.logger import Logger
 from kvorum.tls.blocking import check_handshake
 from kvorum.tls.info import TlsInfo
-
-if TYPE_CHECKING:
-    from kvorum.tls.session import Session
+lazy from kvorum.tls.contexts import TlsClient
+lazy from kvorum.tls.session import Session
 
 HANDSHAKE_S_MAX: Final = 5.0
 
@@ -42,8 +41,6 @@ def discover(
     if insecure:
         return found
     log.info("validating discovered SRV endpoints", srv_server=domain, endpoints=list(found))
-    from kvorum.tls.contexts import TlsClient  # noqa: PLC0415 - 100 ms that only TLS needs
-
     tls = TlsClient(TlsInfo(trusted_ca_file=ca_file), log)
     good = {}
     for url, priority in found.items():

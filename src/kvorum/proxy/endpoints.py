@@ -12,7 +12,7 @@ Source: observed on stock 3.5.1 and 3.6.
 import asyncio
 from collections.abc import Collection
 from http.client import HTTPException
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
 from kvorum.client.calls.http import http_connection
 from kvorum.client.calls.methods import RANGE
@@ -30,12 +30,10 @@ from kvorum.rpc.http.messages import HttpRequest, HttpResponse
 from kvorum.rpc.metrics.calls import CallMetrics
 from kvorum.rpc.metrics.exposition import CONTENT_TYPE
 from kvorum.rpc.metrics.process import GcPauses, process_values
-from kvorum.server.metrics.family import Values
+from kvorum.server.interfaces.metrics import Values
 from kvorum.threads import start_call
 from kvorum.tls.reload import reload_metrics
-
-if TYPE_CHECKING:
-    from kvorum.tls.contexts import TlsServer
+lazy from kvorum.tls.contexts import TlsServer
 
 REQUEST_TIMEOUT_S: Final = 5.0
 METRICS_BYTES_MAX: Final = 16 * 1024 * 1024

@@ -1,7 +1,5 @@
 """The candidate and pre-candidate roles."""
 
-from typing import TYPE_CHECKING
-
 from kvorum.proto.raftpb import Message, MessageType
 from kvorum.raft import follower, replication
 from kvorum.raft.config import NO_MEMBER
@@ -10,9 +8,7 @@ from kvorum.raft.errors import DropReason, ProposalDroppedError
 from kvorum.raft.quorum import VoteResult
 from kvorum.raft.ready import StateRole
 from kvorum.raft.trace import TraceKind
-
-if TYPE_CHECKING:
-    from kvorum.raft.core import Raft
+lazy from kvorum.raft.core import Raft
 
 
 def step(raft: Raft, message: Message) -> None:

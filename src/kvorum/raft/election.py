@@ -9,15 +9,13 @@ Source: Raft paper 5.2, 5.4.1; Raft thesis 3.10 (transfer), 4.2.3 (disruptive se
 
 from collections.abc import Callable
 from enum import StrEnum
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from kvorum.proto.raftpb import EntryType, Message, MessageType
 from kvorum.raft.config import NO_MEMBER
 from kvorum.raft.ready import StateRole
 from kvorum.raft.trace import TraceKind
-
-if TYPE_CHECKING:
-    from kvorum.raft.core import Raft
+lazy from kvorum.raft.core import Raft
 
 TRANSFER_CONTEXT: Final = b"CampaignTransfer"
 """The context of a vote request that a leadership transfer started.

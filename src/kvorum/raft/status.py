@@ -1,14 +1,11 @@
 """Immutable snapshots of a member's Raft state, for monitoring."""
 
 from dataclasses import dataclass
-from typing import TYPE_CHECKING
 
 from kvorum.raft.membership import Configuration
 from kvorum.raft.progress import Progress, ProgressState
 from kvorum.raft.ready import StateRole
-
-if TYPE_CHECKING:
-    from kvorum.raft.core import Raft
+lazy from kvorum.raft.core import Raft
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

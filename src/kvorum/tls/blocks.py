@@ -11,13 +11,11 @@ import stat
 from collections import namedtuple
 from collections.abc import Iterable, Iterator
 from contextlib import suppress
+lazy from pathlib import Path
+lazy from typing import Final
 
 from kvorum.errors import ConfigError
-from kvorum.static import TYPE_CHECKING, Final
 from kvorum.tls import der
-
-if TYPE_CHECKING:
-    from pathlib import Path
 
 CERTIFICATE: Final = "CERTIFICATE"
 

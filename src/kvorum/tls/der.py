@@ -11,11 +11,9 @@ Source: RFC 5280, section 4.1; Go crypto/x509.
 
 from collections import namedtuple
 from functools import lru_cache
-
-from kvorum.static import TYPE_CHECKING, Final
-
-if TYPE_CHECKING:
-    from datetime import datetime
+lazy from datetime import UTC, datetime
+lazy from ipaddress import ip_address
+lazy from typing import Final
 
 BOOLEAN, INTEGER, BIT_STRING, OCTET_STRING, NULL, OID, SEQUENCE = 1, 2, 3, 4, 5, 6, 0x30
 EMAIL, DNS_NAME, URI, IP_ADDRESS = 0x81, 0x82, 0x86, 0x87
@@ -170,8 +168,6 @@ class Cert(Outline):
             self.extensions[name] = Extension(any(map(_is_true, critical)), value.value)
 
     def _decode_extensions(self) -> None:
-        from ipaddress import ip_address  # noqa: PLC0415 - see the top
-
         names = self.members(ALT_NAMES)
         self.dns_names = tuple(value.decode("ascii") for tag, value in names if tag == DNS_NAME)
         self.addresses = tuple(str(ip_address(value)) for tag, value in names if tag == IP_ADDRESS)
@@ -218,8 +214,6 @@ def _is_true(element: Element) -> bool:
 
 
 def _time(element: Element) -> datetime:
-    from datetime import UTC, datetime  # noqa: PLC0415 - see the top
-
     text = element.value.decode("ascii")
     if element.tag == _UTC_TIME:
         text = ("19" if text >= "5" else "20") + text

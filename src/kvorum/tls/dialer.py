@@ -2,12 +2,10 @@
 
 import asyncio
 from collections.abc import Awaitable, Callable
-from typing import TYPE_CHECKING, Any, cast
+from typing import Any, cast
 
 from kvorum.tls.connection import TlsConnection
-
-if TYPE_CHECKING:
-    from kvorum.tls.session import Session
+lazy from kvorum.tls.session import Session
 
 Connect = Callable[[Callable[[], asyncio.Protocol]], Awaitable[tuple[asyncio.Transport, Any]]]
 """`open_transport`, with its socket bound."""

@@ -3,8 +3,8 @@
 import errno
 import os
 from functools import cache
-
-from kvorum.static import Any, Final
+lazy import ctypes
+lazy from typing import Any, Final
 
 _MFD_CLOEXEC: Final = 1
 _SYSCALL_NUMBERS: Final = {"x86_64": 319, "aarch64": 279, "ppc64le": 360, "s390x": 350}
@@ -30,18 +30,16 @@ def create_memfd(name: str, content: bytes) -> int:
 @cache
 def _load_libc() -> Any:
     """Load it once, because each `CDLL` is a reference cycle."""
-    import ctypes  # noqa: PLC0415 - optional
-
     return ctypes.CDLL(None, use_errno=True)
 
 
 def _create_through_libc(name: str) -> int:
     """Stand in for `os.memfd_create`, which builds for old C libraries lack (conda-forge, uv)."""
     try:
-        import ctypes  # noqa: PLC0415 - optional, and other builds need not load it
+        libc = _load_libc()
     except ImportError:
         raise OSError(errno.ENOSYS, "this Python has neither memfd_create nor ctypes") from None
-    libc, arguments = _load_libc(), (name.encode(), _MFD_CLOEXEC)
+    arguments = name.encode(), _MFD_CLOEXEC
     number = _SYSCALL_NUMBERS.get(os.uname().machine)
     if hasattr(libc, "memfd_create"):
         descriptor: int = libc.memfd_create(*arguments)

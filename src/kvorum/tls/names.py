@@ -4,14 +4,11 @@ Source: Go crypto/x509 (VerifyHostname), etcd client/pkg/transport; checked agai
 """
 
 import re
-from typing import TYPE_CHECKING, Final, NamedTuple
+from collections.abc import Sequence
+from typing import Final, NamedTuple
 
 from kvorum.resolving import canonical_address
-
-if TYPE_CHECKING:
-    from collections.abc import Sequence
-
-    from kvorum.tls.der import Cert
+lazy from kvorum.tls.der import Cert
 
 _HOST_NAME: Final = re.compile(r"\w[\w-]*(\.\w[\w-]*)*", re.ASCII)
 _DOMAIN: Final = re.compile(r"[!-\-/-~]+(\.[!-\-/-~]+)*")

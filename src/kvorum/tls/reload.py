@@ -3,15 +3,12 @@
 import os
 from collections.abc import Callable, Iterable
 from threading import Lock
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from kvorum.clock import monotonic_s, unix_ms
 from kvorum.errors import ConfigError
 from kvorum.tls.blocks import read_file
-
-if TYPE_CHECKING:
-    from kvorum.logs.logger import Logger
-
+lazy from kvorum.logs.logger import Logger
 
 Stamps = tuple[tuple[int, int, int] | None, ...]
 """The inode, size and ctime of each file, for detecting changes."""

@@ -11,15 +11,12 @@ their files live on such connections, and could not open another.
 import asyncio
 from collections.abc import Iterable, Mapping
 from contextlib import suppress
-from typing import TYPE_CHECKING, Final
+from typing import Final
+lazy from datetime import datetime
 
 from kvorum.threads import start_call
-
-if TYPE_CHECKING:
-    from datetime import datetime
-
-    from kvorum.logs.logger import Logger
-    from kvorum.tls.reload import Reloaded
+lazy from kvorum.logs.logger import Logger
+lazy from kvorum.tls.reload import Reloaded
 
 POLL_INTERVAL_S: Final = 2.0
 CLOSES_AT_ONCE_MAX: Final = 32

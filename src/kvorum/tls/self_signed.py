@@ -8,7 +8,7 @@ Source: etcd client/pkg/transport (SelfCert); file names checked against 3.5.1.
 from collections.abc import Iterable
 from datetime import UTC, datetime, timedelta
 from pathlib import Path
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from cryptography import x509
 from cryptography.x509.oid import NameOID
@@ -18,9 +18,7 @@ from kvorum.presence import path_exists
 from kvorum.tls.authority import Usage, host_name
 from kvorum.tls.issuer import key_usage, new_key, sign_self
 from kvorum.tls.pem import read_certs, write_certs, write_key
-
-if TYPE_CHECKING:
-    from kvorum.logs.logger import Logger
+lazy from kvorum.logs.logger import Logger
 
 YEAR: Final = timedelta(days=365)
 DIRECTORY_MODE: Final = 0o700

@@ -17,11 +17,11 @@ from tests.simulation.model.model_auth import READ, WRITE, Caller
 from tests.simulation.model.model_keys import ErrorKind, Rejected
 from tests.simulation.situations import situation
 from tests.simulation.world.seams import EPOCH_S
+lazy from tests.simulation.cluster import Simulation
+lazy from tests.simulation.world.machine import Machine
 
-if TYPE_CHECKING:
+if TYPE_CHECKING:  # a dataclass would load a lazy type of its field
     from tests.simulation.clients.client import Call
-    from tests.simulation.cluster import Simulation
-    from tests.simulation.world.machine import Machine
 
 KEY_REQUESTS = {
     "KV/Range": "range",

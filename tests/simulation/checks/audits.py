@@ -1,16 +1,12 @@
 """Asks a member's state machine, between two of its steps, what clients would seldom ask it."""
 
-from typing import TYPE_CHECKING
-
 from kvorum.server.apply.state import State
 from tests.simulation.checks import administration, caches, catch_up, divergence, turns
 from tests.simulation.checks.decisions import Decisions
 from tests.simulation.checks.index_saves import LateSave
 from tests.simulation.checks.replay import Replay
 from tests.simulation.situations import situation
-
-if TYPE_CHECKING:
-    from tests.simulation.cluster import Simulation
+lazy from tests.simulation.cluster import Simulation
 
 REVISIONS_PER_CATCH_UP = 6
 """At first. The interval grows with the history, so that a long run pays little more."""

@@ -1,15 +1,13 @@
 """`snapshot save`: a client that may be slow reads a member's database, and checks it."""
 
 from hashlib import sha256
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from kvorum.proto import rpc_pb2 as rpc
 from kvorum.proto.kv_pb2 import KeyValue
 from kvorum.storage.files import open_database
-
-if TYPE_CHECKING:
-    from tests.simulation.clients.client import Call
-    from tests.simulation.cluster import Simulation
+lazy from tests.simulation.clients.client import Call
+lazy from tests.simulation.cluster import Simulation
 
 
 def check(sim: Simulation, call: Call, messages: list[rpc.SnapshotResponse]) -> None:

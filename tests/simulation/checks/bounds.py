@@ -3,13 +3,11 @@
 import contextlib
 from collections.abc import Iterator
 from math import inf
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from kvorum.server.replication import core_config, retention
 from tests.simulation.world.machine import Machine
-
-if TYPE_CHECKING:
-    from tests.simulation.cluster import Simulation
+lazy from tests.simulation.cluster import Simulation
 
 INTERVAL_S = 1.0
 GRACE_S = 5

@@ -4,17 +4,14 @@ A stale cache harms a client only in a rare later request. It can be seen as soo
 """
 
 from random import Random
-from typing import TYPE_CHECKING
 
 from kvorum.server.apply.state import State
 from kvorum.storage.backend import Backend
 from kvorum.storage.buckets import BUCKETS, CONSISTENT_INDEX, META
 from tests.simulation.checks import divergence, hashes
 from tests.simulation.model.model_auth import WRITE
-
-if TYPE_CHECKING:
-    from tests.simulation.checks.divergence import Comparisons
-    from tests.simulation.model.oracle import Oracle
+lazy from tests.simulation.checks.divergence import Comparisons
+lazy from tests.simulation.model.oracle import Oracle
 
 WINDOW_ROWS = 6
 """The changed rows of a bucket that are read back at a time."""

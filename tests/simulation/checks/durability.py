@@ -9,7 +9,7 @@ from collections import Counter
 from collections.abc import Callable
 from contextlib import suppress
 from itertools import product
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 import google_crc32c
 from google.protobuf.message import DecodeError
@@ -30,11 +30,9 @@ from tests.simulation.checks.raft_observer import ObservedNode
 from tests.simulation.situations import situation
 from tests.simulation.world import disk
 from tests.simulation.world.disk import Image, Inode, Listing
-
-if TYPE_CHECKING:
-    from tests.simulation.cluster import Simulation
-    from tests.simulation.world.machine import Machine
-    from tests.simulation.world.seams import Patches
+lazy from tests.simulation.cluster import Simulation
+lazy from tests.simulation.world.machine import Machine
+lazy from tests.simulation.world.seams import Patches
 
 WAL, SNAP = "data/member/wal", "data/member/snap"
 STEPS = {

@@ -2,7 +2,7 @@
 
 import contextlib
 from dataclasses import replace
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from kvorum.http2.errors import ErrorCode
 from kvorum.peer.http import PeerHttpError
@@ -11,11 +11,9 @@ from kvorum.peer.pipeline import RAFT_PATH, connection_to
 from kvorum.proto.raftpb import Message, MessageType
 from kvorum.rpc.grpc import large_responses
 from tests.simulation.situations import situation
-
-if TYPE_CHECKING:
-    from tests.simulation.world.kernel import Kernel
-    from tests.simulation.world.machine import Machine
-    from tests.simulation.world.seams import Patches
+lazy from tests.simulation.world.kernel import Kernel
+lazy from tests.simulation.world.machine import Machine
+lazy from tests.simulation.world.seams import Patches
 
 DROPPED_RESPONSE = situation("a large response is given up halfway")
 

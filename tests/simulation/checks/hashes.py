@@ -1,13 +1,9 @@
 """The KV hash of the model. Members that agree on a hash may all be wrong."""
 
-from typing import TYPE_CHECKING
-
 import google_crc32c
 
 from kvorum.proto.kv_pb2 import Event, KeyValue
-
-if TYPE_CHECKING:
-    from tests.simulation.model.oracle import Oracle
+lazy from tests.simulation.model.oracle import Oracle
 
 
 def of(oracle: Oracle, revision: int, compacted: int) -> int | None:

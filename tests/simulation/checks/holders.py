@@ -2,16 +2,13 @@
 
 import asyncio
 from dataclasses import dataclass
-from typing import TYPE_CHECKING
 
 from kvorum.client.concurrency.session import Session
 from kvorum.client.keepalive import KeepAlive
 from tests.simulation.situations import situation
 from tests.simulation.world.kernel import Process
-
-if TYPE_CHECKING:
-    from tests.simulation.clients.applications import Application
-    from tests.simulation.cluster import Simulation
+lazy from tests.simulation.clients.applications import Application
+lazy from tests.simulation.cluster import Simulation
 
 NAME = b"b/lock"
 """A lock and an election of one name share their queue."""

@@ -9,7 +9,7 @@ from collections.abc import Awaitable
 from dataclasses import dataclass
 from functools import partial
 from math import ceil
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from kvorum.lease import Lessor
 from kvorum.proto import entries
@@ -18,12 +18,10 @@ from kvorum.server.interfaces.coroutines import Deferred
 from kvorum.server.maintenance.lease_expiry import LeaseManager
 from tests.simulation.checks import quorum
 from tests.simulation.situations import situation
-
-if TYPE_CHECKING:
-    from tests.simulation.clients.client import Call
-    from tests.simulation.cluster import Simulation
-    from tests.simulation.world.machine import Machine
-    from tests.simulation.world.seams import Patches
+lazy from tests.simulation.clients.client import Call
+lazy from tests.simulation.cluster import Simulation
+lazy from tests.simulation.world.machine import Machine
+lazy from tests.simulation.world.seams import Patches
 
 INTERVAL_S = 0.25
 GRACE_S = 5

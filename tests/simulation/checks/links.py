@@ -2,15 +2,13 @@
 
 from collections import Counter
 from math import inf
-from typing import TYPE_CHECKING, Any, NamedTuple
+from typing import Any, NamedTuple
 
 from kvorum.proto.raftpb import Message, MessageType
 from kvorum.server.interfaces.peers import WrongTargetError
 from tests.simulation.situations import situation
-
-if TYPE_CHECKING:
-    from tests.simulation.cluster import Simulation
-    from tests.simulation.world.machine import Machine
+lazy from tests.simulation.cluster import Simulation
+lazy from tests.simulation.world.machine import Machine
 
 INTERVAL_S = 1.0
 SLACK_S = 3.0

@@ -7,7 +7,7 @@ messages act: a message of a stream is dropped, delayed alone, or duplicated.
 
 import asyncio
 from collections import defaultdict, deque
-from typing import TYPE_CHECKING, Any, NamedTuple
+from typing import Any, NamedTuple
 
 from kvorum.embed import member as embed
 from kvorum.errors import DecodeError
@@ -21,12 +21,10 @@ from kvorum.peer.stream_reader import StreamReader
 from kvorum.peer.stream_writer import StreamWriter
 from kvorum.proto.raftpb import Message, MessageType
 from tests.simulation.situations import situation
-
-if TYPE_CHECKING:
-    from tests.simulation.cluster import Simulation
-    from tests.simulation.world.machine import Machine
-    from tests.simulation.world.seams import Patches
-    from tests.simulation.world.tcp import Socket
+lazy from tests.simulation.cluster import Simulation
+lazy from tests.simulation.world.machine import Machine
+lazy from tests.simulation.world.seams import Patches
+lazy from tests.simulation.world.tcp import Socket
 
 NOTED_MESSAGES = (MessageType.VOTE, MessageType.VOTE_RESP)
 

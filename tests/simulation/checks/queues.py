@@ -4,7 +4,7 @@ A grant is checked against the keys, which gives both mutual exclusion and the o
 """
 
 from collections.abc import Iterator
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from kvorum import errors
 from kvorum.proto.kv_pb2 import KeyValue
@@ -13,10 +13,8 @@ from tests.simulation.model import answers
 from tests.simulation.model.model_keys import ErrorKind
 from tests.simulation.situations import situation
 from tests.simulation.world.timeline import describe
-
-if TYPE_CHECKING:
-    from tests.simulation.clients.client import Call
-    from tests.simulation.cluster import Simulation
+lazy from tests.simulation.clients.client import Call
+lazy from tests.simulation.cluster import Simulation
 
 WAKE_S_MAX = 3.0
 WAITED = situation("a lock or a leadership passes to a waiter")

@@ -1,11 +1,8 @@
 """Checks that a leader has heard from a quorum before it relies on being the leader."""
 
-from typing import TYPE_CHECKING
-
-if TYPE_CHECKING:
-    from tests.simulation.clients.client import Call
-    from tests.simulation.cluster import Simulation
-    from tests.simulation.world.machine import Machine
+lazy from tests.simulation.clients.client import Call
+lazy from tests.simulation.cluster import Simulation
+lazy from tests.simulation.world.machine import Machine
 
 
 class Configurations:

@@ -1,18 +1,16 @@
 """Checks that a member whose disk has stopped claims neither health nor a part in the quorum."""
 
 from collections.abc import Callable
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from kvorum.proto.raftpb import Message
 from kvorum.server.replication import node
 from kvorum.server.replication.read_index import Reads
 from tests.simulation.situations import situation
-
-if TYPE_CHECKING:
-    from tests.simulation.cluster import Simulation
-    from tests.simulation.world.kernel import Kernel
-    from tests.simulation.world.machine import Machine
-    from tests.simulation.world.seams import Patches
+lazy from tests.simulation.cluster import Simulation
+lazy from tests.simulation.world.kernel import Kernel
+lazy from tests.simulation.world.machine import Machine
+lazy from tests.simulation.world.seams import Patches
 
 WITHDRAW_TIMEOUTS = 5
 SLACK_TICKS = 2

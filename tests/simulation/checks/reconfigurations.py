@@ -8,7 +8,7 @@ from collections.abc import Coroutine
 from contextlib import closing
 from copy import copy
 from types import SimpleNamespace
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from kvorum import errors
 from kvorum.logs.logger import Logger
@@ -16,10 +16,8 @@ from kvorum.proto import rpc_pb2 as rpc
 from tests.simulation.model import answers
 from tests.simulation.model.model_keys import ErrorKind
 from tests.simulation.situations import situation
-
-if TYPE_CHECKING:
-    from tests.simulation.cluster import Simulation
-    from tests.simulation.world.machine import Machine
+lazy from tests.simulation.cluster import Simulation
+lazy from tests.simulation.world.machine import Machine
 
 INTERVAL_S = 1.0
 HEALTHY_S = 5.0

@@ -9,7 +9,7 @@ import traceback
 from collections.abc import Callable
 from dataclasses import replace
 from random import Random
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from kvorum.errors import CorruptionError
 from kvorum.logs.logger import Logger
@@ -23,10 +23,8 @@ from tests.simulation.world import lies
 from tests.simulation.world.disk import Disk, Image
 from tests.simulation.world.kernel import Process
 from tests.simulation.world.loop import Loop
-
-if TYPE_CHECKING:
-    from tests.simulation.cluster import Simulation
-    from tests.simulation.world.machine import Machine
+lazy from tests.simulation.cluster import Simulation
+lazy from tests.simulation.world.machine import Machine
 
 TORN_COPY = situation("a copy of a disk is recovered with a torn record")
 REFUSED_COPY = situation("a damaged copy of a disk is refused")

@@ -1,7 +1,6 @@
 """Explains each error: the model gives it in some state during the call, or a fault causes it."""
 
 from collections.abc import Iterator
-from typing import TYPE_CHECKING
 
 from kvorum import errors
 from kvorum.errors import Code, StatusError, WireError
@@ -11,10 +10,8 @@ from tests.simulation.model import answers, model_keys
 from tests.simulation.model.model import TTL_S_MAX, Summary
 from tests.simulation.model.model_auth import READ
 from tests.simulation.model.model_keys import ErrorKind, Rejected
-
-if TYPE_CHECKING:
-    from tests.simulation.clients.client import Call
-    from tests.simulation.cluster import Simulation
+lazy from tests.simulation.clients.client import Call
+lazy from tests.simulation.cluster import Simulation
 
 QUIET_S = 10.0
 """This long after a fault, an election or a change of members, none explains an error."""

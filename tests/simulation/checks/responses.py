@@ -1,7 +1,7 @@
 """Checks each response and each error against the oracle's history."""
 
 from collections.abc import Callable
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from kvorum import errors
 from kvorum.errors import WireError
@@ -16,10 +16,8 @@ from tests.simulation.model.model_keys import Rejected, has_put
 from tests.simulation.model.oracle import Outcome
 from tests.simulation.situations import situation
 from tests.simulation.world.timeline import describe
-
-if TYPE_CHECKING:
-    from tests.simulation.clients.client import Call
-    from tests.simulation.cluster import Simulation
+lazy from tests.simulation.clients.client import Call
+lazy from tests.simulation.cluster import Simulation
 
 KEY_READS = ("KV/Range", "KV/RangeStream", "KV/Txn")
 RARE_ERRORS = {

@@ -1,17 +1,15 @@
 """Checks how members manage space: the NOSPACE alarm, recovery from it, and defragmentation."""
 
 import asyncio
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from kvorum.proto.kv_pb2 import Event
 from kvorum.proto.raftpb import Entry
 from kvorum.proto.rpc_pb2 import NOSPACE
 from kvorum.server.maintenance import nospace
 from tests.simulation.situations import situation
-
-if TYPE_CHECKING:
-    from tests.simulation.cluster import Simulation
-    from tests.simulation.world.machine import Machine
+lazy from tests.simulation.cluster import Simulation
+lazy from tests.simulation.world.machine import Machine
 
 USAGE_DISARMED, USAGE_OF_DATA_MAX = 0.9, 0.85
 """Shares of the quota; see `kvorum.server.maintenance.nospace`."""

@@ -1,16 +1,13 @@
 """Checks the heartbeat thread: it bridges a stall of the event loop, but hides no dead member."""
 
 import asyncio
-from typing import TYPE_CHECKING
 
 from kvorum.proto.raftpb import Message
 from kvorum.server.replication import heartbeat_thread
 from tests.simulation.situations import situation
-
-if TYPE_CHECKING:
-    from tests.simulation.world.kernel import Kernel
-    from tests.simulation.world.machine import Machine
-    from tests.simulation.world.seams import Patches
+lazy from tests.simulation.world.kernel import Kernel
+lazy from tests.simulation.world.machine import Machine
+lazy from tests.simulation.world.seams import Patches
 
 FIRST_WAKE_UP = 4
 """From this one after the loop's last tick, the thread has to send."""

@@ -2,7 +2,6 @@
 
 from collections import deque
 from collections.abc import Sequence
-from typing import TYPE_CHECKING
 
 from kvorum import errors
 from kvorum.proto import rpc_pb2 as rpc
@@ -17,10 +16,8 @@ from tests.simulation.model.model_auth import READ
 from tests.simulation.model.model_keys import FROM_KEY, is_within
 from tests.simulation.situations import situation
 from tests.simulation.world.timeline import describe
-
-if TYPE_CHECKING:
-    from tests.simulation.cluster import Simulation
-    from tests.simulation.world.machine import Machine
+lazy from tests.simulation.cluster import Simulation
+lazy from tests.simulation.world.machine import Machine
 
 NO_ID = -1
 CAUGHT_UP = situation("a watcher gets several revisions from the history", pairs=True)

@@ -8,7 +8,7 @@ import asyncio
 import contextlib
 import logging
 from collections.abc import Iterator
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from kvorum.client import Client
 from kvorum.client.errors import CRASHED, ClusterRestoredError
@@ -18,9 +18,7 @@ from tests.simulation.checks.holders import Holders
 from tests.simulation.situations import situation
 from tests.simulation.world.kernel import Process
 from tests.simulation.world.loop import Loop
-
-if TYPE_CHECKING:
-    from tests.simulation.cluster import Simulation
+lazy from tests.simulation.cluster import Simulation
 
 PREFIX, PREFIX_END = b"c/", b"c0"
 INTERVAL_S = 0.5

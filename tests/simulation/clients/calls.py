@@ -3,7 +3,7 @@
 import contextlib
 from collections.abc import Iterator
 from functools import cache
-from typing import TYPE_CHECKING, Any, NamedTuple
+from typing import Any, NamedTuple
 
 from google.protobuf import message_factory
 
@@ -18,10 +18,8 @@ from kvorum.client.options import ClientOptions
 from kvorum.http2.client import ClientConnection
 from kvorum.http2.frames import SETTING, SETTING_WINDOW, SETTINGS, Limits, frame
 from kvorum.proto import election_pb2, lock_pb2, rpc_pb2
-
-if TYPE_CHECKING:
-    from tests.simulation.cluster import Simulation
-    from tests.simulation.world.machine import Machine
+lazy from tests.simulation.cluster import Simulation
+lazy from tests.simulation.world.machine import Machine
 
 OPTIONS = ClientOptions(dial_timeout_s=60)
 """Only its own timeout ends a call."""

@@ -4,7 +4,7 @@ import asyncio
 import contextlib
 from dataclasses import dataclass
 from random import Random
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from kvorum.client.calls.connection import Connection
 from kvorum.errors import WireError
@@ -13,9 +13,7 @@ from kvorum.proto.raft_auth_pb2 import InternalAuthenticateRequest
 from tests.simulation.checks import backups
 from tests.simulation.clients.calls import Connections, Stream, Unanswered, method_named
 from tests.simulation.world.machine import Machine
-
-if TYPE_CHECKING:
-    from tests.simulation.cluster import Simulation
+lazy from tests.simulation.cluster import Simulation
 
 TIMEOUT_S = 10.0
 LOGIN_ERRORS = ("invalid auth token", "user name is empty", "revision of auth store is old")

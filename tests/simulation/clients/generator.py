@@ -6,16 +6,14 @@ A field's value comes from the method with its name, or else from its type.
 from collections.abc import Callable
 from dataclasses import dataclass, field
 from random import Random
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from google.protobuf.descriptor import Descriptor, FieldDescriptor
 
 from kvorum.proto import rpc_pb2 as rpc
 from tests.simulation.model.model_auth import READ, ROOT, WRITE
 from tests.simulation.model.model_keys import COMPARE_TARGETS, FROM_KEY, holds
-
-if TYPE_CHECKING:
-    from tests.simulation.cluster import Simulation
+lazy from tests.simulation.cluster import Simulation
 
 PLAIN_KEYS = [b"k%d" % number for number in range(8)]
 AWKWARD_KEYS = [

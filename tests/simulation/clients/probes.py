@@ -4,16 +4,13 @@ Such a member has to catch up before it denies what was granted, or serves what 
 """
 
 from collections.abc import Iterator
-from typing import TYPE_CHECKING
 
 from kvorum.proto import rpc_pb2 as rpc
 from tests.simulation.clients.client import Client
 from tests.simulation.clients.client_requests import Request
 from tests.simulation.model.model_auth import READ, WRITE, Auth
 from tests.simulation.situations import situation
-
-if TYPE_CHECKING:
-    from tests.simulation.world.machine import Machine
+lazy from tests.simulation.world.machine import Machine
 
 PROBED = situation("a member that is behind gets a request that a change of roles decides")
 NO_ALARM = rpc.AlarmRequest(action=rpc.AlarmRequest.DEACTIVATE, memberID=1, alarm=rpc.NOSPACE)

@@ -2,7 +2,6 @@
 
 import asyncio
 from contextlib import closing, suppress
-from typing import TYPE_CHECKING
 
 from kvorum.errors import WireError
 from kvorum.proto import rpc_pb2 as rpc
@@ -11,9 +10,7 @@ from tests.simulation.checks.watches import Watch, Watches
 from tests.simulation.clients.client import Client, Unanswered
 from tests.simulation.clients.generator import Generator
 from tests.simulation.world.machine import Machine
-
-if TYPE_CHECKING:
-    from tests.simulation.clients.calls import Stream
+lazy from tests.simulation.clients.calls import Stream
 
 WATCHES_MAX = 12
 """On one stream."""

@@ -5,16 +5,14 @@
 
 import re
 from collections.abc import Iterator
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from kvorum import errors
 from kvorum.proto import rpc_pb2 as rpc
 from tests.simulation.model.model import Model, Summary, minor_of
 from tests.simulation.model.model_keys import is_read_only, parts, require
-
-if TYPE_CHECKING:
-    from tests.simulation.clients.client import Call
-    from tests.simulation.model.oracle import Oracle
+lazy from tests.simulation.clients.client import Call
+lazy from tests.simulation.model.oracle import Oracle
 
 _ENTRY_KINDS = {
     "KV/Put": "put",

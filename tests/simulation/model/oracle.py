@@ -8,7 +8,7 @@ from collections import defaultdict
 from collections.abc import Callable
 from dataclasses import dataclass, field
 from math import inf
-from typing import TYPE_CHECKING, Any, NamedTuple
+from typing import Any, NamedTuple
 
 from kvorum.proto import entries
 from kvorum.proto import rpc_pb2 as rpc
@@ -23,10 +23,8 @@ from tests.simulation.model.model_keys import Rejected
 from tests.simulation.situations import situation
 from tests.simulation.world.kernel import Kernel
 from tests.simulation.world.timeline import describe
-
-if TYPE_CHECKING:
-    from kvorum.config.config import Config
-    from tests.simulation.settings import Settings
+lazy from kvorum.config.config import Config
+lazy from tests.simulation.settings import Settings
 
 COUNTED_KINDS = ("put", "delete_range", "txn", "lease_grant")
 """A member proposes no request of these kinds by itself, so each entry needs a client's call."""

@@ -11,12 +11,10 @@ import stat
 from collections.abc import Callable
 from pathlib import Path
 from random import Random
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from tests.simulation.world.kernel import Kernel, around
-
-if TYPE_CHECKING:
-    from tests.simulation.world.seams import Patches
+lazy from tests.simulation.world.seams import Patches
 
 SECTOR_BYTES = 512
 Listing = dict[str, "Inode | None"]

@@ -9,7 +9,7 @@ import traceback
 from collections.abc import Callable, Coroutine
 from math import inf
 from types import SimpleNamespace
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from kvorum.cluster.versions import DowngradeError
 from kvorum.config.config import Config
@@ -27,11 +27,9 @@ from tests.simulation.world.disk import Disk
 from tests.simulation.world.kernel import Kernel, Process, Violation
 from tests.simulation.world.loop import Loop
 from tests.simulation.world.seams import Patches
-
-if TYPE_CHECKING:
-    from tests.simulation.checks.links import Outbox
-    from tests.simulation.checks.stalls import Stalls
-    from tests.simulation.cluster import Simulation
+lazy from tests.simulation.checks.links import Outbox
+lazy from tests.simulation.checks.stalls import Stalls
+lazy from tests.simulation.cluster import Simulation
 
 RESTART_S = 1.0
 JOIN_REFUSALS = ("cannot fetch cluster info", "error validating peerURLs", "incompatible with")

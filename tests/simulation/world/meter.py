@@ -16,12 +16,9 @@ from collections.abc import Iterator
 from functools import cache
 from pathlib import Path
 from types import CodeType, FunctionType, ModuleType
-from typing import TYPE_CHECKING
 
 from kvorum.server.scheduling import time_budget
-
-if TYPE_CHECKING:
-    from tests.simulation.world.seams import Patches
+lazy from tests.simulation.world.seams import Patches
 
 PACKAGES = ("auth", "cluster", "lease", "mvcc", "peer", "raft", "server", "storage", "wal")
 _Cached = type(cache(int))

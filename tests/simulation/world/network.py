@@ -3,15 +3,13 @@
 import itertools
 from collections.abc import Callable, Collection
 from dataclasses import dataclass
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from kvorum.proto.raftpb import Message
 from tests.simulation.world.kernel import Kernel, around
-
-if TYPE_CHECKING:
-    from tests.simulation.settings import Settings
-    from tests.simulation.world.machine import Machine
-    from tests.simulation.world.tcp import ListeningSocket, Socket
+lazy from tests.simulation.settings import Settings
+lazy from tests.simulation.world.machine import Machine
+lazy from tests.simulation.world.tcp import ListeningSocket, Socket
 
 Host = Any
 """A `Machine`, or what clients run on. It has `is_powered`."""

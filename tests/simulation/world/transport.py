@@ -4,11 +4,9 @@ import asyncio
 from collections.abc import Iterable
 from contextvars import copy_context
 from math import inf
-from typing import TYPE_CHECKING
 
-if TYPE_CHECKING:
-    from tests.simulation.world.loop import Loop
-    from tests.simulation.world.tcp import Socket
+lazy from tests.simulation.world.loop import Loop
+lazy from tests.simulation.world.tcp import Socket
 
 HIGH_WATER_BYTES = 64 * 1024
 

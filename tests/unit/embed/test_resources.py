@@ -1,7 +1,6 @@
 """The preflight of a migration finds what would stop a start, and changes nothing."""
 
 import shutil
-import sys
 from dataclasses import fields, replace
 from pathlib import Path
 from typing import Any
@@ -9,11 +8,13 @@ from typing import Any
 import pytest
 
 from kvorum.config.config import Config
+from kvorum.embed import tracing
 from kvorum.embed.member import Member
 from kvorum.embed.resources import find_start_error
 from kvorum.errors import ConfigError
 from kvorum.logs.logger import NO_LOG
 from tests.support.certificates import Certificates
+from tests.support.packages import uninstall
 
 URLS = ("https://127.0.0.1:0",)
 FILE_OPTIONS = [field.name for field in fields(Config) if field.name.endswith("_file")]
@@ -66,5 +67,5 @@ def test_preflight_reports_logs_and_packages(
     missing = f"{tmp_path}/missing/log"
     for config in (Config(audit_log=missing), Config(log_outputs=("stderr", missing))):
         assert find_start_error(config) == f'cannot create the log file "{missing}"'
-    monkeypatch.setitem(sys.modules, "opentelemetry.sdk.trace", None)
+    uninstall(monkeypatch, tracing, "TracerProvider")
     assert "OpenTelemetry" in find_start_error(replace(Config(), enable_distributed_tracing=True))

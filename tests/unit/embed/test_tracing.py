@@ -1,7 +1,6 @@
 """Traces, as a collector of OpenTelemetry gets them from a member."""
 
 import asyncio
-import builtins
 from collections.abc import Iterator, Mapping
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass, field
@@ -21,10 +20,11 @@ from opentelemetry.sdk.trace.export import SimpleSpanProcessor
 from opentelemetry.sdk.trace.export.in_memory_span_exporter import InMemorySpanExporter
 
 from kvorum.client import Client
-from kvorum.embed import Config, Member
+from kvorum.embed import Config, Member, tracing
 from kvorum.embed.tracing import OtelTracer
 from kvorum.errors import Code, ConfigError
 from kvorum.proto.rpc_pb2 import PutRequest, PutResponse
+from tests.support.packages import uninstall
 from tests.support.servers import free_port
 from tests.unit.embed.test_member import config_of
 from tests.unit.embed.test_member_long_work import post
@@ -198,13 +198,6 @@ def test_invalid_sampling_rate_fails_with_stock_error_text(rate: int, reason: st
 async def test_tracing_without_packages_names_extra_to_install(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    real = builtins.__import__
-
-    def without(name: str, *rest: Any, **options: Any) -> Any:
-        if name.startswith("opentelemetry"):
-            raise ModuleNotFoundError(f"No module named {name!r}")
-        return real(name, *rest, **options)
-
-    monkeypatch.setattr(builtins, "__import__", without)
+    uninstall(monkeypatch, tracing, "OTLPSpanExporter")
     with pytest.raises(ConfigError, match=r"pip install '\.\[tracing\]'"):
         await Member(traced(tmp_path, "127.0.0.1:1")).start()

@@ -15,10 +15,12 @@ import pytest
 
 import kvorum
 from kvorum.client import Client, TlsOptions
+from kvorum.client.calls import tls_context
 from kvorum.client.calls.tls import ClientTls
 from kvorum.errors import ConfigError
 from kvorum.tls import memfd
 from tests.support import chains
+from tests.support.packages import uninstall
 from tests.unit.client.calls.h2_server import EchoServer
 from tests.unit.client.calls.test_transport import echo
 from tests.unit.tls.test_verifier import files, issued
@@ -68,9 +70,10 @@ async def test_client_presents_certificate(
     context.load_verify_locations(info.trusted_ca_file)
     context.verify_mode = ssl.CERT_REQUIRED
     if lacking == "ctypes":
-        monkeypatch.setitem(sys.modules, "ctypes", None)
+        memfd._load_libc.cache_clear()
+        uninstall(monkeypatch, memfd, "ctypes")
     elif lacking == "permission":
-        monkeypatch.setattr(memfd, "create_memfd", forbidden)
+        monkeypatch.setattr(tls_context, "create_memfd", forbidden)
     elif lacking == "/proc":
         load = ssl.SSLContext.load_cert_chain
         monkeypatch.setattr(
@@ -94,7 +97,7 @@ def test_key_pair_from_pipe_needs_memfd(monkeypatch: pytest.MonkeyPatch) -> None
             pipe.write(chains.certs_pem(case.chain) + chains.key_pem(case.key))
         options = TlsOptions(cert_file=f"/dev/fd/{reading}", key_file=f"/dev/fd/{reading}")
         ClientTls(options, verify=False)
-        monkeypatch.setattr(memfd, "create_memfd", forbidden)
+        monkeypatch.setattr(tls_context, "create_memfd", forbidden)
         with pytest.raises(ConfigError, match="not a regular file"):
             ClientTls(options, verify=False)
 

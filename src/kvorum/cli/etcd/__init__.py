@@ -5,6 +5,9 @@ import sys
 import warnings
 
 from kvorum.cli import die_of_interrupts, ignore_locale
+lazy from kvorum.cli.etcd.main import main as run_member
+lazy from kvorum.cli.etcd.proxy_commands import main as run_proxy
+lazy from kvorum.cli.etcd.title import set_title
 
 PROXY_COMMANDS = ("gateway", "grpc-proxy")
 
@@ -15,16 +18,10 @@ def main() -> None:
         sys.exit(f"Error: etcd needs Linux, and cannot run on {sys.platform}")
     die_of_interrupts()
     ignore_locale()
-    gc.disable()  # GC during imports finds nothing and costs a tenth of startup
+    gc.disable()  # GC during the lazy imports finds nothing and costs a tenth of startup
     warnings.showwarning = lambda *_, **__: None  # until the log is open
-    from kvorum.cli.etcd.title import set_title  # noqa: PLC0415 - see above
-
     set_title("etcd", sys.argv[1:])
-    if sys.argv[1:2] and sys.argv[1] in PROXY_COMMANDS:
-        from kvorum.cli.etcd.proxy_commands import main as run  # noqa: PLC0415 - see above
-    else:
-        from kvorum.cli.etcd.main import main as run  # noqa: PLC0415
-
+    run = run_proxy if sys.argv[1:2] and sys.argv[1] in PROXY_COMMANDS else run_member
     gc.freeze()
     gc.enable()
     run()

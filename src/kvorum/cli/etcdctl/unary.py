@@ -10,6 +10,7 @@ import os
 import re
 from collections.abc import Callable, Mapping
 from time import monotonic, perf_counter_ns
+lazy from typing import Any
 
 from kvorum.cli.etcdctl.plain import EndpointHealth, PlainDisplay
 from kvorum.cli.etcdctl.wire import ALARM_GET, MEMBER_LIST, RANGE, Rpc
@@ -19,13 +20,13 @@ from kvorum.client.calls.call_state import SilenceError
 from kvorum.client.calls.limits import READ_ATTEMPT_S, RECEIVE_BYTES_MAX, SEND_BYTES_MAX
 from kvorum.errors import ConfigError, WireError
 from kvorum.golang.text import format_duration
-from kvorum.static import TYPE_CHECKING, Any
+lazy from kvorum.cli.etcdctl.display import Display
+lazy from kvorum.cli.etcdctl.session import Session, run_with
+lazy from kvorum.client.calls import methods, tls_context
+lazy from kvorum.client.calls.endpoint import parse_endpoint
+lazy from kvorum.client.calls.transport import FirstAttempt
 
-if TYPE_CHECKING:
-    from kvorum.cli.etcdctl.display import Display
-    from kvorum.cli.etcdctl.session import Session
-
-    Show = Callable[[Display | PlainDisplay, Any], None]
+type Show = Callable[[Display | PlainDisplay, Any], None]
 
 _ADDRESS = r"(?:(https?)://)?(([0-9A-Za-z.-]+):([0-9]{1,5}))"
 _PORT_MAX = 65_535
@@ -68,11 +69,8 @@ def _run_with_library(
     show: Show,
     failure: tuple[str, WireError | SilenceError] | None,
 ) -> None:
-    from kvorum.cli.etcdctl.session import run_with  # noqa: PLC0415 - see the top
-    from kvorum.client.calls import endpoint, methods, transport  # noqa: PLC0415
-
     method = getattr(methods, rpc.name)
-    first = failure and transport.FirstAttempt(endpoint.parse_endpoint(failure[0]), failure[1])
+    first = failure and FirstAttempt(parse_endpoint(failure[0]), failure[1])
 
     async def body(session: Session) -> None:
         response = await session.client.transport.unary(
@@ -118,8 +116,6 @@ def _dial(settings: Settings, endpoint: str) -> BlockingConnection | None:
     context = None
     try:
         if asks_for_tls(settings):
-            from kvorum.client.calls import tls_context  # noqa: PLC0415 - only TLS needs it
-
             files, verify = TlsPaths(settings), not settings.insecure_skip_tls_verify
             roots, pair = tls_context.read_files(files, verify=verify)
             context = tls_context.new_context(files, roots, pair, "h2")

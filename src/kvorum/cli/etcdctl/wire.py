@@ -6,13 +6,14 @@ Source: kvorum/proto/rpc.proto, kv.proto; the protobuf encoding specification.
 """
 
 from collections.abc import Mapping
+lazy from typing import Any
 
-from kvorum.static import Any
+lazy from kvorum.client.calls import methods, stream
 
 BY_HAND_BYTES_MAX = 32 * 1024
 """Above this size, importing and using the message classes is faster."""
 
-Schema = Mapping[int, tuple[str, Any]]
+type Schema = Mapping[int, tuple[str, Any]]
 """The name and type of each field that is printed. A list marks a repeated field."""
 
 _KV: Schema = {1: ("key", bytes), 5: ("value", bytes)}
@@ -73,8 +74,6 @@ class Rpc:
                 return _Message(self.response, data)
             except ValueError, IndexError:
                 pass
-        from kvorum.client.calls import methods, stream  # noqa: PLC0415 - see the top
-
         return stream.decode(getattr(methods, self.name), data)
 
 

@@ -15,6 +15,8 @@ from kvorum.cli.shared.progress import ProgressBar
 from kvorum.errors import KvorumError, WireError
 from kvorum.golang.text import NS_PER_S
 from kvorum.logs.logger import Logger
+lazy from kvorum.cli.shared.console import console_logger
+lazy from kvorum.datadir.inputs import is_in_use
 
 _OF_THE_SERVER: Final = "etcdserver: "
 """The prefix of server error texts."""
@@ -36,8 +38,6 @@ def working(title: str) -> Iterator[Work]:
     Raises:
         CommandError: The operation failed (exit code 1).
     """
-    from kvorum.cli.shared.console import console_logger  # noqa: PLC0415 - only with work to do
-
     with cleanup_on_signal(), ProgressBar(title) as bar:
         try:
             yield Work(bar, console_logger(bar.clear))
@@ -47,8 +47,6 @@ def working(title: str) -> Iterator[Work]:
 
 def wait_until_free(call: Context, database: Path) -> None:
     """Wait up to `--timeout` for a member to release the database. Does not fail on timeout."""
-    from kvorum.datadir.inputs import is_in_use  # noqa: PLC0415 - help needs none of it
-
     limit_s = call.get_int("timeout") / NS_PER_S or math.inf
     started_s = monotonic()
     with suppress(OSError):  # opening the file will report the error

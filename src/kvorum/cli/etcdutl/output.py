@@ -12,6 +12,8 @@ from kvorum.cli.etcdutl.root import FORMS
 from kvorum.cli.shared.exits import CommandError, Exit
 from kvorum.cli.shared.stdio import write, write_text
 from kvorum.golang.quote import quote, to_bytes
+lazy from kvorum.cli.shared.grid import render
+lazy from kvorum.golang.json import encode
 
 _BATCH_BYTES: Final = 64 * 1024
 """Output is batched, because one write per line costs more than formatting the line."""
@@ -57,12 +59,8 @@ def print_result(form: str, result: Result) -> None:
         case "simple":
             write_text(", ".join(result.cells) + "\n")
         case "table":
-            from kvorum.cli.shared.grid import render  # noqa: PLC0415 - imported on demand
-
             write_text(render(result.headings, [result.cells], is_boxed=result.is_boxed))
         case "json":
-            from kvorum.golang.json import encode  # noqa: PLC0415
-
             write_text(encode(result.json) + "\n")
         case "fields":
             write_text("".join(f'"{name}" : {v}\n' for name, v in result.fields.items()))

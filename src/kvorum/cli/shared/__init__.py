@@ -9,7 +9,6 @@ progress, console   progress bars and the console logger
 completion, shells  shell completion
 
 Scripts call these programs in loops, and imports dominate a run. The modules that every command
-needs (cobra, pflag, program, stdio, exits) therefore avoid `typing` and `dataclasses`, which take
-longer to import than all of them; names for the type checker are under a module-local
-TYPE_CHECKING. See docs/internals/hot-path.md.
+needs (cobra, pflag, program, stdio, exits) therefore do not load `typing` and `dataclasses`, which
+take longer to import than all of them. See docs/internals/hot-path.md.
 """

@@ -11,6 +11,7 @@ from kvorum.client.calls.srv import LookupFailedError, client_endpoints
 from kvorum.client.options import RECEIVE_BYTES_MAX, SEND_BYTES_MAX
 from kvorum.errors import ConfigError
 from kvorum.golang.quote import quote
+lazy from kvorum.client.calls.http import http_connection
 
 DIAL_TIMEOUT_S_UNSET = 20.0
 """For --dial-timeout=0. Source: grpc-go, the minimum time of a connection attempt."""
@@ -87,8 +88,6 @@ def http_get(settings: Settings, endpoint: str, path: str) -> bytes:
     Raises:
         OSError, http.client.HTTPException
     """
-    from kvorum.client.calls.http import http_connection  # noqa: PLC0415 - rarely needed
-
     verify = not settings.insecure_skip_tls_verify
     connection = http_connection(
         endpoint, tls_options(settings), verify=verify, timeout_s=HTTP_TIMEOUT_S

@@ -9,12 +9,10 @@ import sys
 from collections.abc import AsyncIterator, Coroutine, Iterator
 from contextlib import asynccontextmanager, contextmanager, suppress
 from types import FrameType
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
+lazy import asyncio
 
 from kvorum.cli import die_of, die_of_interrupts
-
-if TYPE_CHECKING:
-    import asyncio
 
 _END_SIGNALS: Final = (signal.SIGINT, signal.SIGTERM)
 if sys.platform == "win32":
@@ -92,8 +90,6 @@ async def interrupt_event(grace_s: float | None = None) -> AsyncIterator[asyncio
 
     If the loop still runs `grace_s` after the signal, the process dies of it.
     """
-    import asyncio  # noqa: PLC0415 - etcdutl runs without
-
     loop, event = asyncio.get_running_loop(), asyncio.Event()
 
     def on_signal(number: int) -> None:
@@ -119,8 +115,6 @@ async def interrupt_event(grace_s: float | None = None) -> AsyncIterator[asyncio
 
 async def unless_interrupted[T](event: asyncio.Event, work: Coroutine[Any, Any, T]) -> T | None:
     """Return the result of `work`, or cancel it and return None if `event` is set first."""
-    import asyncio  # noqa: PLC0415
-
     task = asyncio.ensure_future(work)
     waiting = asyncio.ensure_future(event.wait())
     try:

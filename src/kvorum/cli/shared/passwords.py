@@ -5,6 +5,7 @@ Surrounding whitespace is stripped, as in stock etcdctl: a pipe may add a newlin
 
 import os
 import signal
+lazy from getpass import getpass
 
 from kvorum.cli.shared.exits import bad_args
 from kvorum.cli.shared.stdio import stdin, write_text
@@ -21,8 +22,6 @@ def prompt_password(prompt: str) -> str:
         password = read_piped()
         write_text("\n")
         return password
-    from getpass import getpass  # noqa: PLC0415 - rarely needed
-
     handler = signal.signal(signal.SIGINT, signal.default_int_handler)
     try:
         return getpass(prompt).strip()

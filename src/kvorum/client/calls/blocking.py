@@ -9,6 +9,9 @@ import _socket as socket  # `socket` takes 5 ms to import, and adds nothing to a
 import select
 import sys
 from time import monotonic
+lazy import asyncio
+lazy import ssl
+lazy from typing import Any, Final
 
 from kvorum.client.calls.call_state import NOT_UNARY, CallState, SilenceError, framed
 from kvorum.client.calls.limits import KEEPALIVE_TIME_S_MIN, LIMITS, UNSENT_BYTES_MAX
@@ -22,12 +25,7 @@ from kvorum.client.calls.status import (
 from kvorum.client.errors import ConnectionLostError
 from kvorum.errors import WireError
 from kvorum.http2.client import PING_ACK_DELAY_S, ClientConnection
-from kvorum.static import TYPE_CHECKING, Any, Final
-
-if TYPE_CHECKING:
-    from ssl import SSLContext
-
-    from kvorum.client.calls.token import Metadata
+lazy from kvorum.client.calls.token import Metadata
 
 OPTIONAL_STEP_TIMEOUT_S: Final = 0.25
 """The longest that an optional step, such as a dial, may delay the transport."""
@@ -78,7 +76,7 @@ class BlockingConnection:
         self._process = process_key()
 
     def dial(
-        self, family: int, address: Any, context: SSLContext | None, host: str, timeout_s: float
+        self, family: int, address: Any, context: ssl.SSLContext | None, host: str, timeout_s: float
     ) -> bool:
         """Connect, and return whether a call can be made. If not, the connection is closed."""
         end_s, is_open = monotonic() + timeout_s, False
@@ -93,7 +91,9 @@ class BlockingConnection:
                 self.close()
         return is_open
 
-    def start_dial(self, family: int, address: Any, context: SSLContext | None, host: str) -> bool:
+    def start_dial(
+        self, family: int, address: Any, context: ssl.SSLContext | None, host: str
+    ) -> bool:
         """Begin to connect, without waiting. If this returns True, `close` must be called."""
         try:
             self._sock = socket.socket(family)
@@ -116,7 +116,7 @@ class BlockingConnection:
         if self._is_connected:
             self._exchange(end_s)
 
-    def _connect(self, address: Any, context: SSLContext | None, host: str) -> None:
+    def _connect(self, address: Any, context: ssl.SSLContext | None, host: str) -> None:
         try:
             self._sock.setblocking(False)
             if context is not None:
@@ -285,8 +285,6 @@ class _Call(CallState):
 
     async def read_only(self) -> bytes:
         """Go on waiting on an event loop. That is rare, so polling will do."""
-        import asyncio  # noqa: PLC0415 - see the top
-
         while True:
             received_s = self._connection.received_s
             if (response := self._step(0.0)) is not None:
@@ -317,9 +315,7 @@ class _Call(CallState):
 class _Tls:
     """TLS in memory. An `SSLSocket` would fall back to plain text once `abort` has shut it down."""
 
-    def __init__(self, context: SSLContext, host: str) -> None:
-        import ssl  # noqa: PLC0415 - only TLS needs it
-
+    def __init__(self, context: ssl.SSLContext, host: str) -> None:
         self._incoming, self._outgoing = ssl.MemoryBIO(), ssl.MemoryBIO()
         self._session = context.wrap_bio(self._incoming, self._outgoing, server_hostname=host)
         self._wants_read = ssl.SSLWantReadError

@@ -6,6 +6,8 @@ reader keeps up, so a call buffers at most one message and one and a half window
 Source: gRPC over HTTP/2; texts: grpc-go.
 """
 
+lazy from typing import Final
+
 from kvorum.client.calls.status import read_head, wire_error
 from kvorum.client.errors import (
     ClientClosedError,
@@ -16,11 +18,8 @@ from kvorum.client.errors import (
 from kvorum.errors import Code, StatusError, WireError
 from kvorum.http2.headers import DecodedHeaders
 from kvorum.http2.streams import Stream
-from kvorum.static import TYPE_CHECKING, Final
-
-if TYPE_CHECKING:
-    from kvorum.client.calls.blocking import BlockingConnection
-    from kvorum.client.calls.connection import Connection
+lazy from kvorum.client.calls.blocking import BlockingConnection
+lazy from kvorum.client.calls.connection import Connection
 
 NOT_UNARY: Final = "cardinality violation: expected exactly one response message"
 _PREFIX_BYTES: Final = 5

@@ -4,7 +4,8 @@ import asyncio
 import os
 import socket
 from contextlib import suppress
-from typing import TYPE_CHECKING, Any, Final
+from ssl import SSLCertVerificationError, SSLContext
+from typing import Any, Final
 from urllib.parse import unquote
 
 from kvorum.client.calls.endpoint import Endpoint, TlsUse
@@ -12,9 +13,6 @@ from kvorum.client.calls.http_proxy import open_tunnel, proxy_for
 from kvorum.client.calls.status import CLOSED, describe_loss
 from kvorum.client.calls.tls import ClientTls, LoadedTls, TlsOptions
 from kvorum.dialing import closed_on_error, dial_tcp, dial_unix
-
-if TYPE_CHECKING:
-    from ssl import SSLContext
 
 DIAL_TIMED_OUT: Final = "connection timed out"
 HANDSHAKE_FAILED: Final = "authentication handshake failed: "
@@ -70,8 +68,6 @@ class Dialer:
         sock = await _open_socket(endpoint)
         if not self.is_secure(endpoint):
             return await _open(sock, endpoint, None)
-        from ssl import SSLCertVerificationError  # noqa: PLC0415 - only TLS needs it
-
         with closed_on_error(sock):  # only now: loading the system's CAs is slow
             tls = self._tls = self._tls or ClientTls(TlsOptions(), verify=self._verify)
         if endpoint.text not in self._needs_go_rules:

@@ -2,14 +2,12 @@
 
 import asyncio
 from math import inf
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from kvorum.client.calls.call_state import NOT_UNARY, CallState, SilenceError, framed
 from kvorum.client.errors import ConnectionLostError
 from kvorum.errors import WireError
-
-if TYPE_CHECKING:
-    from kvorum.client.calls.connection import Connection
+lazy from kvorum.client.calls.connection import Connection
 
 _TIMER_SLACK_S: Final = 0.002
 """uvloop's clock has a resolution of 1 ms."""

@@ -6,8 +6,7 @@ certificate is still there when the server's chain is known, and a rejection dis
 
 import ssl
 from collections.abc import Callable, Sequence
-
-from kvorum.static import Any
+lazy from typing import Any
 
 VerifyChain = Callable[[Sequence[bytes], str], None]
 """Raises PermissionError unless it accepts a chain, as DER, for a host."""

@@ -1,6 +1,7 @@
 """Tells a process from its ancestors, whose objects it inherits by `fork`."""
 
 import os
+lazy import threading
 
 _forks_count = 0
 
@@ -27,8 +28,6 @@ def leave_inherited_wait() -> None:
         RuntimeError: The caller has forked, as from a signal handler. Any other caller is the
             copy of a greenlet, which must not run twice, and is suspended like a thread.
     """
-    import threading  # noqa: PLC0415 - etcdctl does not need it
-
     if threading.current_thread() is not threading.main_thread():
         threading.Event().wait()
     raise RuntimeError("this call belongs to the parent process")

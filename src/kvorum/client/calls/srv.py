@@ -13,6 +13,9 @@ Source: etcd client/pkg/srv; RFC 2782.
 import os
 from typing import Any, NamedTuple
 
+lazy from dns.exception import DNSException
+lazy from dns.resolver import NXDOMAIN, NoAnswer
+
 from kvorum.errors import ConfigError
 from kvorum.golang.text import read_digits
 from kvorum.resolving import canonical_address, dns_resolver
@@ -45,13 +48,11 @@ def lookup(service: str, domain: str) -> list[Target]:
         LookupFailedError: There are no records, or no name server responded.
     """
     try:
-        import dns.exception  # noqa: PLC0415 - needed only by those who look something up
-        import dns.resolver  # noqa: PLC0415
+        unknown = NXDOMAIN, NoAnswer
     except ImportError:
         raise ConfigError("SRV discovery needs the extra `srv` of kvorum-client") from None
 
     name = f"_{service}._tcp.{domain.rstrip('.')}"
-    unknown = dns.resolver.NXDOMAIN, dns.resolver.NoAnswer
     try:
         resolver = dns_resolver(_given_server())
         try:
@@ -64,7 +65,7 @@ def lookup(service: str, domain: str) -> list[Target]:
         server: Any = resolver.nameservers[0]
         asked = f"{server.address}:{server.port}"
         raise LookupFailedError(f"lookup {name} on {asked}: no such host") from None
-    except dns.exception.DNSException as error:
+    except DNSException as error:
         raise LookupFailedError(f"lookup {name}: {error}") from None
     records = sorted(answer, key=lambda one: (one.priority, -one.weight, str(one.target)))
     return [Target(str(one.target).rstrip("."), one.port, one.priority) for one in records]

@@ -6,15 +6,15 @@ Source: gRPC over HTTP/2; gRPC's "HTTP to gRPC Status Code Mapping"; texts: grpc
 import os
 from functools import lru_cache
 from math import ceil
+lazy from typing import Final
+lazy from urllib.parse import unquote_to_bytes
 
 from kvorum.client.errors import ConnectionLostError, DeadlineExceededError
 from kvorum.errors import Code, StatusError, WireError, from_wire
 from kvorum.http2.headers import DecodedHeaders
 from kvorum.http2.hpack import literal
-from kvorum.static import TYPE_CHECKING, Final
-
-if TYPE_CHECKING:
-    from kvorum.client.calls.token import Metadata
+lazy from kvorum.client.calls.classify import mark_transient
+lazy from kvorum.client.calls.token import Metadata
 
 CLOSED: Final = "connection closed"
 PING_TIMED_OUT: Final = "keepalive ping failed to receive ACK within timeout"
@@ -95,8 +95,6 @@ def _parse(fields: dict[bytes, bytes]) -> Head:
     if b"grpc-status" in fields:
         message = fields.get(b"grpc-message", b"")
         if b"%" in message:
-            from urllib.parse import unquote_to_bytes  # noqa: PLC0415 - slow to import
-
             message = unquote_to_bytes(message)
         text = message.decode(errors="replace")
         return Head(is_grpc, _CODES.get(fields[b"grpc-status"], Code.UNKNOWN), text)
@@ -117,8 +115,6 @@ def wire_error(code: Code, text: str, endpoint: str) -> WireError:
         return error
     if code is Code.UNAVAILABLE:
         return ConnectionLostError(text, endpoint)  # from a proxy, or a member that is stopping
-    from kvorum.client.calls.classify import mark_transient  # noqa: PLC0415 - slow to import
-
     return mark_transient(error)
 
 

@@ -1,18 +1,15 @@
 """A streaming RPC to a member."""
 
 import asyncio
-from typing import TYPE_CHECKING
 
 from google.protobuf.message import DecodeError, Message
 
 from kvorum.client.calls.methods import Method
 from kvorum.client.errors import ConnectionLostError, DeadlineExceededError
 from kvorum.errors import Code, StatusError, WireError
-
-if TYPE_CHECKING:
-    from kvorum.client.calls.endpoint import Endpoint
-    from kvorum.client.calls.grpc_call import GrpcCall
-    from kvorum.client.calls.token import Metadata, TokenSource
+lazy from kvorum.client.calls.endpoint import Endpoint
+lazy from kvorum.client.calls.grpc_call import GrpcCall
+lazy from kvorum.client.calls.token import Metadata, TokenSource
 
 
 class Stream[RequestT: Message, ResponseT: Message]:

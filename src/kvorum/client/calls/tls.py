@@ -8,16 +8,16 @@ from collections.abc import Sequence
 from contextlib import suppress
 from dataclasses import asdict, dataclass, replace
 from functools import cached_property, partial
-from typing import TYPE_CHECKING
+lazy import logging
+lazy import ssl
 
 from kvorum.client.calls.tls_context import new_context, read_files, read_pair, read_roots
 from kvorum.errors import ConfigError
-
-if TYPE_CHECKING:
-    import ssl
-
-    from kvorum.client.calls.handshake import VerifyChain, VerifyingContext
-    from kvorum.tls.verifier import Verifier
+lazy from kvorum.client.calls.handshake import VerifyChain, VerifyingContext
+lazy from kvorum.tls.alerts import Alert, RejectedError
+lazy from kvorum.tls.der import Cert
+lazy from kvorum.tls.trust import SERVER_AUTH, Trust
+lazy from kvorum.tls.verifier import Verifier
 
 UNKNOWN_AUTHORITY = "certificate signed by unknown authority"
 EXPIRED = "certificate has expired or is not yet valid"
@@ -99,8 +99,6 @@ class ClientTls:
             except (ConfigError, OSError) as error:
                 errors.append(str(error))
         if errors and errors != self._errors:
-            import logging  # noqa: PLC0415 - a short command does without
-
             text = "failed to reload TLS files; keeping the previous ones: %s"
             logging.getLogger("kvorum.client").warning(text, "; ".join(errors))
         self._loaded, self._errors = loaded, errors
@@ -135,18 +133,17 @@ class _Contexts:
 
     @cached_property
     def go_context(self) -> ssl.SSLContext:
-        try:
-            from kvorum.tls import der, trust, verifier  # noqa: PLC0415 - pyOpenSSL
-        except ImportError:
-            context = self._new(self.roots)
-            context.rejection_hint = _NO_GO_RULES
-            return context
         roots = []
         for root in self.roots or ():
             with suppress(ValueError):  # only OpenSSL can use it
-                roots.append(der.Cert(root))
-        go_verifier = verifier.Verifier(trust.Trust(roots), trust.SERVER_AUTH)
-        return self._new(None, partial(_verify_as_go, go_verifier))
+                roots.append(Cert(root))
+        try:
+            verifier = Verifier(Trust(roots), SERVER_AUTH)
+        except ImportError:  # of pyOpenSSL, an extra
+            context = self._new(self.roots)
+            context.rejection_hint = _NO_GO_RULES
+            return context
+        return self._new(None, partial(_verify_as_go, verifier))
 
     def _new(
         self, roots: list[bytes] | None, verify_chain: VerifyChain | None = None
@@ -161,8 +158,6 @@ def _are_files(*paths: str | None) -> bool:
 
 def _verify_as_go(verifier: Verifier, chain: Sequence[bytes], host: str) -> None:
     """Raise PermissionError unless Go accepts `chain`. Common causes have Go's text."""
-    from kvorum.tls.alerts import Alert, RejectedError  # noqa: PLC0415 - cryptography
-
     try:
         holder = verifier.verify(chain, is_resumed=False)
     except RejectedError as error:

@@ -6,14 +6,13 @@ A short run of etcdctl loads this module, so it avoids slow imports: see docs/in
 import os
 import sys
 from collections.abc import Sequence
+lazy import ssl
 
 from kvorum.errors import ConfigError
-from kvorum.static import TYPE_CHECKING, Protocol
-
-if TYPE_CHECKING:
-    import ssl
-
-    from kvorum.client.calls.handshake import VerifyChain, VerifyingContext
+from kvorum.static import Protocol
+lazy from kvorum.client.calls.handshake import VerifyChain, VerifyingContext
+lazy from kvorum.tls import blocks
+lazy from kvorum.tls.memfd import create_memfd
 
 _GATED_CRYPTO_OIDS = (
     bytes.fromhex("06096086480186f8420401"),
@@ -56,11 +55,7 @@ def _check_usage(path: Sequence[bytes], _host: str) -> None:
 
 def read_roots(files: TlsFiles) -> list[bytes]:
     """Return the trusted CAs as DER, by default the system's."""
-    from kvorum.tls import blocks  # noqa: PLC0415 - only TLS needs it
-
     if sys.platform == "win32" and files.ca_file is None:  # its CAs are not in files
-        import ssl  # noqa: PLC0415
-
         return ssl.create_default_context().get_ca_certs(binary_form=True)
     if files.ca_file is None:
         return list(blocks.system_certificates())
@@ -69,8 +64,6 @@ def read_roots(files: TlsFiles) -> list[bytes]:
 
 def read_pair(files: TlsFiles) -> bytes:
     """Return the chain and the key in the one form of PEM that OpenSSL reads, if there are any."""
-    from kvorum.tls import blocks  # noqa: PLC0415 - as above
-
     if not files.cert_file:
         return b""
     chain = blocks.certificates_pem(blocks.read_certificates(files.cert_file))
@@ -93,8 +86,6 @@ def _load_pair(context: ssl.SSLContext, files: TlsFiles, pair: bytes) -> None:
 
 def _load_pair_from_memory(context: ssl.SSLContext, pair: bytes) -> bool:
     """Return False if a sandbox forbids memfds or hides /proc."""
-    from kvorum.tls.memfd import create_memfd  # noqa: PLC0415 - only TLS needs it
-
     try:
         descriptor = create_memfd("pair", pair)
     except OSError:
@@ -116,10 +107,6 @@ def new_context(
     verify_chain: VerifyChain | None = None,
 ) -> VerifyingContext:
     """Build a context that trusts `roots`. If they are None, only `verify_chain` can reject."""
-    import ssl  # noqa: PLC0415 - 10 ms that only TLS needs
-
-    from kvorum.client.calls.handshake import VerifyingContext  # noqa: PLC0415 - as above
-
     try:
         context = VerifyingContext(ssl.PROTOCOL_TLS_CLIENT)
     except ssl.SSLError as error:

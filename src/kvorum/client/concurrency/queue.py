@@ -9,16 +9,13 @@ Source: etcd client/v3/concurrency (key names, order); docs/facts/client.md, "Lo
 
 import contextlib
 import logging
-from typing import TYPE_CHECKING
 
 from kvorum.client.watcher import watch_after
 from kvorum.errors import CompactedError
 from kvorum.proto.kv_pb2 import Event, KeyValue
 from kvorum.proto.ranges import prefix_end
 from kvorum.proto.rpc_pb2 import RangeRequest, RequestOp, ResponseHeader
-
-if TYPE_CHECKING:
-    from kvorum.client.client import Client
+lazy from kvorum.client.client import Client
 
 _log = logging.getLogger("kvorum.client")
 

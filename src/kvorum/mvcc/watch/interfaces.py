@@ -3,13 +3,11 @@
 The store is a `History`, and an RPC stream is a `StreamSink`.
 """
 
+from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
-from typing import TYPE_CHECKING, Protocol
+from typing import Protocol
 
-if TYPE_CHECKING:
-    from collections.abc import Iterable, Sequence
-
-    from kvorum.errors import WireError
+lazy from kvorum.errors import WireError
 
 MIB = 1 << 20
 

@@ -4,6 +4,8 @@ import re
 from collections.abc import Sequence
 from dataclasses import dataclass
 
+lazy import yaml
+
 from kvorum.errors import ConfigError
 from kvorum.ops.command_line import flags_of
 from kvorum.ops.deploy.paths import flag_paths, has_remote_store
@@ -36,7 +38,6 @@ Document = dict[str, object]
 
 def as_yaml(document: Document, *, allow_unicode: bool = False) -> str:
     """Return YAML that `kubectl apply` and the kubelet parse as intended."""
-    import yaml  # noqa: PLC0415 - it takes longer to load than the rest
 
     class Dumper(yaml.SafeDumper):
         def represent_str(self, data: str) -> yaml.ScalarNode:

@@ -7,7 +7,7 @@ The one exception is the gap after a snapshot file or a lineage that the user ha
 
 from collections.abc import AsyncGenerator, Callable, Iterable
 from contextlib import aclosing
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from kvorum.client import Client
 from kvorum.errors import CompactedError, ConfigError
@@ -21,9 +21,7 @@ from kvorum.ops.keys.replay_cost import warn_of_replay
 from kvorum.ops.keys.rollback import compacted_error
 from kvorum.ops.keys.sealed import SealedKeys
 from kvorum.proto.kv_pb2 import Event, KeyValue
-
-if TYPE_CHECKING:
-    from kvorum.ops.archive.archive import Archive
+lazy from kvorum.ops.archive.archive import Archive
 
 SEE_HISTORY: Final = "`kvorum keys history KEY` shows a key's versions"
 

@@ -24,7 +24,7 @@ from kvorum.rpc.http.messages import JSON, HttpRequest, HttpResponse
 from kvorum.rpc.metrics.process import GcPauses, process_values
 from kvorum.rpc.options import RpcConfig
 from kvorum.server.interfaces.clients import HealthSource
-from kvorum.server.metrics.family import Values
+from kvorum.server.interfaces.metrics import Values
 
 CHECKS_SINCE: Final = Version(3, 4)
 """Late 3.4 and 3.5 have /livez and /readyz as well."""

@@ -17,7 +17,7 @@ from kvorum.logs.logger import Logger
 from kvorum.rpc.endpoints.responses import NOSNIFF, error, not_allowed
 from kvorum.rpc.http.messages import TEXT, HttpRequest, HttpResponse
 from kvorum.server.interfaces.clients import HealthSource
-from kvorum.server.metrics.family import Labelled, Value, Values
+from kvorum.server.interfaces.metrics import Labelled, Value, Values
 
 Check = Callable[[HealthSource], Awaitable[None]]
 

@@ -10,7 +10,7 @@ from kvorum.logs.logger import Logger
 from kvorum.rpc.endpoints.responses import as_json, error, not_allowed
 from kvorum.rpc.http.messages import HttpRequest, HttpResponse
 from kvorum.server.interfaces.clients import HealthSource
-from kvorum.server.metrics.family import Values
+from kvorum.server.interfaces.metrics import Values
 
 KNOWN_ALARMS = frozenset({"NOSPACE", "CORRUPT"})
 

@@ -7,7 +7,7 @@ from typing import Final
 from kvorum.rpc.http.messages import HttpRequest, HttpResponse
 from kvorum.rpc.metrics.exposition import CONTENT_TYPE, render
 from kvorum.rpc.metrics.families import FAMILIES
-from kvorum.server.metrics.family import Labelled, Value, Values
+from kvorum.server.interfaces.metrics import Labelled, Value, Values
 
 GZIP_LEVEL: Final = 1
 """The text is about 100 KB and mostly zeros: the fastest level shrinks it tenfold."""

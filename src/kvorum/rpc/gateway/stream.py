@@ -9,7 +9,7 @@ import asyncio
 from collections import deque
 from collections.abc import Callable, Sequence
 from functools import partial
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
 from kvorum.clock import monotonic_s
 from kvorum.errors import Code, DeadlineError, StatusError, WireError, drop_tracebacks
@@ -27,10 +27,8 @@ from kvorum.rpc.http.exchange import Exchange
 from kvorum.rpc.http.messages import HttpRequest
 from kvorum.rpc.metrics.calls import Client
 from kvorum.server.scheduling.time_budget import STEP_S, current_client, turn
-
-if TYPE_CHECKING:
-    from kvorum.rpc.gateway.gateway import Gateway
-    from kvorum.rpc.gateway.routes import Route
+lazy from kvorum.rpc.gateway.gateway import Gateway
+lazy from kvorum.rpc.gateway.routes import Route
 
 _FRAME_BYTES_MAX: Final = 2**32
 

@@ -2,7 +2,7 @@
 
 import asyncio
 from collections.abc import Awaitable
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
 from kvorum.errors import Code, DeadlineError, StatusError, WireError
 from kvorum.proto.rpc_pb2 import TxnRequest
@@ -19,10 +19,8 @@ from kvorum.rpc.metrics.calls import Client
 from kvorum.server.interfaces.coroutines import discard_error
 from kvorum.server.scheduling.long_response import LongResponse, abandon
 from kvorum.server.scheduling.time_budget import next_turn
-
-if TYPE_CHECKING:
-    from kvorum.rpc.gateway.gateway import Gateway
-    from kvorum.rpc.gateway.routes import Route
+lazy from kvorum.rpc.gateway.gateway import Gateway
+lazy from kvorum.rpc.gateway.routes import Route
 
 INLINE_JSON_BYTES_MAX: Final = 64 * 1024
 """Larger responses are converted to JSON in steps."""

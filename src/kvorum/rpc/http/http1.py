@@ -14,7 +14,7 @@ import struct
 from collections.abc import Callable
 from contextlib import suppress
 from functools import lru_cache
-from typing import TYPE_CHECKING, Final, Protocol
+from typing import Final, Protocol
 
 import h11
 
@@ -23,11 +23,9 @@ from kvorum.http2.streams import Receiver
 from kvorum.rpc.http.exchange import HeaderList
 from kvorum.rpc.http.messages import HttpRequest, HttpResponse, phrase
 from kvorum.rpc.http.router import Router
+from kvorum.rpc.http.websocket import WebSocket, accept
 from kvorum.server.scheduling.time_budget import call_in_turn
 from kvorum.tls.connection import COMMON_NAME, SSL_OBJECT, remote_address
-
-if TYPE_CHECKING:
-    from kvorum.rpc.http.websocket import WebSocket
 
 HEAD_BYTES_MAX: Final = 64 * 1024
 REQUEST_S_MAX: Final = 60.0
@@ -348,8 +346,6 @@ class Http1Connection:
                 self.flush()
 
     def _open_websocket(self, request: HttpRequest) -> None:
-        from kvorum.rpc.http.websocket import WebSocket, accept  # noqa: PLC0415 - few need wsproto
-
         self._request = None
         headers = accept(request)
         if headers is None:

@@ -14,7 +14,7 @@ import hashlib
 from collections.abc import Callable
 from dataclasses import replace
 from http.cookies import CookieError, SimpleCookie
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from wsproto.connection import Connection, ConnectionType
 from wsproto.events import BytesMessage, CloseConnection, Event, Ping, TextMessage
@@ -26,10 +26,8 @@ from kvorum.http2.streams import Receiver
 from kvorum.rpc.http.exchange import FixedReceiver, HeaderList
 from kvorum.rpc.http.messages import HttpRequest, HttpResponse
 from kvorum.server.scheduling.time_budget import STEP_S, call_in_turn, current_client
-
-if TYPE_CHECKING:
-    from kvorum.rpc.http.http1 import Http1Connection
-    from kvorum.rpc.http.router import Router
+lazy from kvorum.rpc.http.http1 import Http1Connection
+lazy from kvorum.rpc.http.router import Router
 
 CLOSE_S_MAX: Final = 5.0
 """Timeout for the client's side of the closing handshake."""

@@ -17,7 +17,7 @@ from kvorum.http2.headers import Headers
 from kvorum.proto import election_pb2, lock_pb2, rpc_pb2
 from kvorum.proto.versions import DEFAULT_SERVER_VERSION, Version
 from kvorum.rpc.metrics.families import HANDLING_SECONDS
-from kvorum.server.metrics.family import Labelled, Value, Values
+from kvorum.server.interfaces.metrics import Labelled, Value, Values
 from kvorum.server.scheduling.long_response import LongResponse
 
 CODES: Final = tuple(code.go_name for code in Code)

@@ -17,7 +17,7 @@ from typing import Any, Final
 
 from kvorum.clock import unix_ms
 from kvorum.logs.line_queue import count_dropped_lines
-from kvorum.server.metrics.family import Labelled, Summary, Value, Values
+from kvorum.server.interfaces.metrics import Labelled, Summary, Value, Values
 
 _PROC: Final = Path("/proc/self")
 _STARTED_UNIX_S: Final = unix_ms() / 1000

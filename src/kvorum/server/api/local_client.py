@@ -1,12 +1,8 @@
 """The in-process client that locks and elections run on. Its requests pass the gate too."""
 
-from typing import TYPE_CHECKING
-
 from kvorum.proto.rpc_pb2 import RangeRequest
 from kvorum.server.api.rbac_policy import DELETE_RANGE, LEASE_GRANT, LEASE_REVOKE, RANGE, TXN
-
-if TYPE_CHECKING:
-    from kvorum.server.api.member import MemberApi
+lazy from kvorum.server.api.member import MemberApi
 
 
 class LocalClient:

@@ -18,7 +18,7 @@ from kvorum.server.api.local_client import LocalClient
 from kvorum.server.api.maintenance import MaintenanceApi
 from kvorum.server.api.parts import MemberParts
 from kvorum.server.concurrency.interface import ConcurrencyClient
-from kvorum.server.metrics.family import Values
+from kvorum.server.interfaces.metrics import Values
 
 NO_LEASE: Final = -1
 """An ID that is never granted."""

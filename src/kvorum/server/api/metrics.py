@@ -12,10 +12,10 @@ from kvorum.proto.etcdserver_pb2 import Request as V2Request
 from kvorum.raft import core
 from kvorum.server.apply.state import State
 from kvorum.server.bootstrap import OpenedMember
+from kvorum.server.interfaces.metrics import Labelled, Value, Values
 from kvorum.server.maintenance.lease_expiry import LeaseManager
 from kvorum.server.metrics.counters import MemberCounters
 from kvorum.server.metrics.families import ABSENT
-from kvorum.server.metrics.family import Labelled, Value, Values
 from kvorum.server.options import ServerOptions
 from kvorum.server.replication.node import Node
 from kvorum.server.replication.proposals import Proposals

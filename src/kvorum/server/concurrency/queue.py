@@ -14,7 +14,7 @@ import asyncio
 from collections import OrderedDict
 from collections.abc import Sequence
 from functools import partial
-from typing import TYPE_CHECKING, final
+from typing import final
 
 from kvorum.errors import WireError
 from kvorum.proto.kv_pb2 import Event
@@ -28,9 +28,7 @@ from kvorum.proto.rpc_pb2 import (
 from kvorum.server.concurrency.interface import ConcurrencyClient, local_range, prefix_end
 from kvorum.server.scheduling.long_reads import await_response
 from kvorum.server.scheduling.time_budget import next_turn
-
-if TYPE_CHECKING:
-    from kvorum.server.interfaces.clients import ReadResponse, WatchHandle
+lazy from kvorum.server.interfaces.clients import ReadResponse, WatchHandle
 
 Turn = asyncio.Future[bool]
 """True when no older key is left; False if the key itself was deleted. Cancel it to give up."""

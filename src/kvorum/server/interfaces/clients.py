@@ -6,33 +6,31 @@
 import asyncio
 from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
 from dataclasses import dataclass
-from typing import TYPE_CHECKING, Any, NamedTuple, Protocol
+from typing import Any, NamedTuple, Protocol
 
 from kvorum.errors import Code, StatusError, WireError
 from kvorum.server.interfaces.proposal import Proposal
 from kvorum.server.scheduling.long_reads import LongRead
-
-if TYPE_CHECKING:
-    from kvorum.auth import AuthStore
-    from kvorum.proto.fast_requests import FastGet, FastPut, FastTxn
-    from kvorum.proto.raft_auth_pb2 import (
-        AuthUserAddRequest,
-        AuthUserChangePasswordRequest,
-        InternalAuthenticateRequest,
-    )
-    from kvorum.proto.rpc_pb2 import (
-        AlarmRequest,
-        CompactionRequest,
-        DeleteRangeRequest,
-        DowngradeRequest,
-        LeaseGrantRequest,
-        LeaseRevokeRequest,
-        PutRequest,
-        RangeRequest,
-        TxnRequest,
-        WatchRequest,
-    )
-    from kvorum.server.metrics.family import Values
+lazy from kvorum.auth import AuthStore
+lazy from kvorum.proto.fast_requests import FastGet, FastPut, FastTxn
+lazy from kvorum.proto.raft_auth_pb2 import (
+    AuthUserAddRequest,
+    AuthUserChangePasswordRequest,
+    InternalAuthenticateRequest,
+)
+lazy from kvorum.proto.rpc_pb2 import (
+    AlarmRequest,
+    CompactionRequest,
+    DeleteRangeRequest,
+    DowngradeRequest,
+    LeaseGrantRequest,
+    LeaseRevokeRequest,
+    PutRequest,
+    RangeRequest,
+    TxnRequest,
+    WatchRequest,
+)
+lazy from kvorum.server.interfaces.metrics import Values
 
 Response = bytes | Proposal | asyncio.Future[bytes]
 """An encoded response, or an awaitable of one that may raise a `kvorum.errors.WireError`."""

@@ -13,7 +13,7 @@ from kvorum.clock import monotonic_s
 from kvorum.golang.text import format_size
 from kvorum.logs.logger import Logger
 from kvorum.rules.defrag import HOURS_WARNED, USAGE_WARNED, Sizes
-from kvorum.server.metrics.family import Values
+from kvorum.server.interfaces.metrics import Values
 
 POLL_INTERVAL_S: Final = 60.0
 SAMPLES_MAX: Final = 360

@@ -12,8 +12,8 @@ from typing import Final
 from kvorum.clock import monotonic_s, unix_ms
 from kvorum.errors import CorruptionError, StoppedError
 from kvorum.logs.logger import Logger
+from kvorum.server.interfaces.metrics import Values
 from kvorum.server.maintenance.damage import Damage
-from kvorum.server.metrics.family import Values
 from kvorum.server.scheduling.time_budget import Background, next_turn
 from kvorum.storage.backend import Backend
 from kvorum.storage.buckets import BUCKETS, Bucket

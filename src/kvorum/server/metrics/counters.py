@@ -9,6 +9,7 @@ from functools import partial
 from typing import Any
 
 from kvorum.histogram import SECONDS, SHORT_SECONDS, Histogram
+from kvorum.server.interfaces.metrics import Values
 from kvorum.server.metrics.families import (
     HASH_SECONDS,
     LONG_SECONDS,
@@ -16,7 +17,6 @@ from kvorum.server.metrics.families import (
     STALL_SECONDS,
     TRANSFER_SECONDS,
 )
-from kvorum.server.metrics.family import Values
 
 
 class ApplyTimes(dict[Any, Histogram]):

@@ -7,7 +7,7 @@ Source: docs/facts/client.md, "Metrics"; `/metrics` of 3.4.23 and 3.5.1.
 """
 
 from kvorum.histogram import SECONDS, SHORT_SECONDS, doubling
-from kvorum.server.metrics.family import Family, counter, gauge, histogram
+from kvorum.server.interfaces.metrics import Family, counter, gauge, histogram
 
 ROUND_TRIP_SECONDS = doubling(0.0001, 16)
 LONG_SECONDS = doubling(0.1, 13)

@@ -14,6 +14,8 @@ from itertools import chain
 from pathlib import Path
 from typing import Final, Self
 
+lazy from google.protobuf.message import DecodeError as ProtobufError
+
 from kvorum.errors import ConfigError, CorruptionError, DecodeError
 from kvorum.storage.bbolt import format as bbolt_format
 from kvorum.storage.buckets import BUCKETS, KEY, parse_revision_key
@@ -27,6 +29,7 @@ from kvorum.storage.lmdb.pages import (
     has_magic,
 )
 from kvorum.storage.lmdb.split_values import HEADS_TABLE, MARKER, TAIL_TABLES, Joiner
+lazy from kvorum.proto.kv_pb2 import KeyValue
 
 Row = tuple[bytes, bytes]
 
@@ -242,10 +245,6 @@ def _problems_of(bucket: bytes, rows: list[Row]) -> list[str]:
 
 
 def _problems_of_keys(rows: list[Row]) -> list[str]:
-    from google.protobuf.message import DecodeError as ProtobufError  # noqa: PLC0415
-
-    from kvorum.proto.kv_pb2 import KeyValue  # noqa: PLC0415 - 30 ms that others need not spend
-
     problems = []
     parse = KeyValue.FromString
     for key, value in rows:

@@ -16,7 +16,7 @@ from kvorum.proto.versions import Version
 from kvorum.rpc.endpoints.app import Endpoints
 from kvorum.rpc.http.messages import HttpRequest, HttpResponse
 from kvorum.rpc.metrics.calls import CallMetrics
-from kvorum.server.metrics.family import Values
+from kvorum.server.interfaces.metrics import Values
 from tests.support.waiting import TIMEOUT_S
 
 V3_4, V3_5, V3_6 = Version(3, 4), Version(3, 5), Version(3, 6)

@@ -5,7 +5,7 @@ from prometheus_client.parser import text_string_to_metric_families
 from kvorum.histogram import Histogram
 from kvorum.rpc.metrics.exposition import number, render
 from kvorum.rpc.metrics.families import FAMILIES
-from kvorum.server.metrics.family import Family, Kind, Summary, counter, gauge, histogram
+from kvorum.server.interfaces.metrics import Family, Kind, Summary, counter, gauge, histogram
 from tests.support.cases import for_each
 
 

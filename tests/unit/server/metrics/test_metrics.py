@@ -6,9 +6,9 @@ from pathlib import Path
 
 from kvorum.histogram import Histogram
 from kvorum.proto.rpc_pb2 import CompactionRequest, DeleteRangeRequest, LeaseGrantRequest
+from kvorum.server.interfaces.metrics import Kind
 from kvorum.server.metrics.counters import MemberCounters
 from kvorum.server.metrics.families import MEMBER_FAMILIES
-from kvorum.server.metrics.family import Kind
 from kvorum.server.server import EtcdServer
 from tests.support.server.members import DEADLINE_S, ask, put, running
 from tests.support.waiting import async_wait_until

@@ -1,5 +1,7 @@
 """`etcdctl defrag`."""
 
+lazy from pathlib import Path
+
 from kvorum.cli.etcdctl.session import Session, endpoints_of, run
 from kvorum.cli.shared.cobra import Context, command, flag
 from kvorum.cli.shared.exits import CommandError, Exit
@@ -7,6 +9,7 @@ from kvorum.cli.shared.pflag import BOOL, STRING
 from kvorum.cli.shared.stdio import write_error, write_text
 from kvorum.client import describe
 from kvorum.errors import KvorumError, WireError
+lazy from kvorum.datadir.defrag import defrag as defragment
 
 
 @command(
@@ -39,10 +42,6 @@ def defrag(call: Context) -> None:
 
 
 def _defrag_stopped(data_dir: str) -> None:
-    from pathlib import Path  # noqa: PLC0415 - what follows reads files, and is not always there
-
-    from kvorum.datadir.defrag import defrag as defragment  # noqa: PLC0415
-
     write_error(
         "Use `etcdutl defrag` instead. The --data-dir is going to be decomissioned in v3.6.\n\n"
     )

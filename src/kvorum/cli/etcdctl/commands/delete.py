@@ -3,6 +3,7 @@
 import sys
 from collections.abc import Mapping, Sequence
 from time import sleep
+lazy from typing import Any
 
 from kvorum.cli.etcdctl.commands.key_range import key_range
 from kvorum.cli.etcdctl.unary import run_unary
@@ -13,7 +14,6 @@ from kvorum.cli.shared.pflag import BOOL
 from kvorum.cli.shared.settings import load_settings
 from kvorum.cli.shared.stdio import write_error
 from kvorum.golang.quote import quote
-from kvorum.static import Any
 
 KEY_WORDS_MAX = 2
 PAUSE_S = 2

@@ -1,6 +1,8 @@
 """`etcdctl get`."""
 
 from collections.abc import Mapping, Sequence
+lazy from contextlib import aclosing
+lazy from typing import Any
 
 from kvorum.cli.etcdctl.commands.key_range import key_range
 from kvorum.cli.etcdctl.consistency import CONSISTENCIES, CONSISTENCY_TEXT, is_serializable
@@ -10,13 +12,10 @@ from kvorum.cli.shared.cobra import Context, command, flag
 from kvorum.cli.shared.exits import CommandError, Exit, bad_args
 from kvorum.cli.shared.pflag import BOOL, INT64, STRING
 from kvorum.cli.shared.settings import load_settings
-from kvorum.static import TYPE_CHECKING, Any
-
-if TYPE_CHECKING:
-    from kvorum.cli.etcdctl.display import Display
-    from kvorum.cli.etcdctl.plain import PlainDisplay
-    from kvorum.cli.etcdctl.session import Session
-    from kvorum.proto.rpc_pb2 import RangeResponse
+lazy from kvorum.cli.etcdctl.display import Display
+lazy from kvorum.cli.etcdctl.plain import PlainDisplay
+lazy from kvorum.cli.etcdctl.session import Session, run
+lazy from kvorum.proto.rpc_pb2 import RangeRequest, RangeResponse
 
 # Source: etcd's rpc.proto, SortOrder and SortTarget of RangeRequest.
 _ORDERS = {"": 0, "ASCEND": 1, "DESCEND": 2}
@@ -58,8 +57,6 @@ def get(call: Context) -> None:
         show(session.display, await _streamed(session, fields))
 
     if call.get_bool("stream"):
-        from kvorum.cli.etcdctl.session import run  # noqa: PLC0415 - see `unary`
-
         run(call, stream)
     else:
         run_unary(load_settings(call), RANGE, fields, show)
@@ -67,10 +64,6 @@ def get(call: Context) -> None:
 
 async def _streamed(session: Session, fields: Mapping[str, Any]) -> RangeResponse:
     """Merge the chunks of a RangeStream, which avoids the message size limit."""
-    from contextlib import aclosing  # noqa: PLC0415
-
-    from kvorum.proto.rpc_pb2 import RangeRequest, RangeResponse  # noqa: PLC0415
-
     whole = RangeResponse()
     chunks = session.client.kv.range_stream(RangeRequest(**fields), timeout_s=session.timeout_s)
     async with aclosing(chunks):

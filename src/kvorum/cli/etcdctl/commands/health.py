@@ -3,6 +3,7 @@
 from kvorum.cli.etcdctl.unary import show_if_healthy
 from kvorum.cli.shared.cobra import Context, command
 from kvorum.cli.shared.settings import load_settings
+lazy from kvorum.cli.etcdctl.commands.endpoint import check_health
 
 HEALTH_KEY = b"health"
 """The key that a health check reads. It need not exist."""
@@ -12,6 +13,4 @@ HEALTH_KEY = b"health"
 def health(call: Context) -> None:
     settings = load_settings(call)
     if call.get_bool("cluster") or not show_if_healthy(settings, HEALTH_KEY):
-        from kvorum.cli.etcdctl.commands.endpoint import check_health  # noqa: PLC0415 - see `unary`
-
         check_health(call, settings)

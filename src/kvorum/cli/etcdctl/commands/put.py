@@ -1,6 +1,7 @@
 """`etcdctl put`."""
 
 from collections.abc import Mapping, Sequence
+lazy from typing import Any
 
 from kvorum.cli.etcdctl.request_input import RequestInput
 from kvorum.cli.etcdctl.unary import run_unary
@@ -11,7 +12,6 @@ from kvorum.cli.shared.pflag import BOOL, STRING
 from kvorum.cli.shared.settings import Settings, load_settings
 from kvorum.golang.quote import to_bytes
 from kvorum.golang.values import GoParseError, parse_int
-from kvorum.static import Any
 
 _ARGUMENTS = "put command needs 1 argument and input from stdin or 2 arguments"
 

@@ -27,6 +27,7 @@ from kvorum.cli.shared.pflag import FlagError, FlagSet
 from kvorum.cli.shared.stdio import read_stdin, write_error
 from kvorum.client import Watcher
 from kvorum.golang.quote import to_text
+lazy from kvorum.cli.etcdctl.commands.watch import watch
 
 READ_BYTES = 4096
 
@@ -97,8 +98,6 @@ class WatchShell:
 
 
 def _arguments(words: list[str]) -> WatchArguments:
-    from kvorum.cli.etcdctl.commands.watch import watch  # noqa: PLC0415 - it imports us
-
     flag_set: FlagSet = flag_set_of(watch, [])
     try:
         flag_set.parse(words)

@@ -9,6 +9,7 @@ from kvorum.cli.shared.pflag import PATH
 from kvorum.cli.shared.stdio import write_error
 from kvorum.errors import KvorumError
 from kvorum.golang.text import format_size
+lazy from kvorum.datadir.defrag import defrag as defrag_files
 
 
 @command(
@@ -19,8 +20,6 @@ from kvorum.golang.text import format_size
 )
 @flag("data-dir", PATH, "", "data directory of the stopped member", required=True)
 def defrag(call: Context) -> None:
-    from kvorum.datadir.defrag import defrag as defrag_files  # noqa: PLC0415 - help needs none of it
-
     data_dir = Path(call.get_str("data-dir"))
     path = data_dir / "member" / "snap" / "db"
     with working("Defragmenting") as work:

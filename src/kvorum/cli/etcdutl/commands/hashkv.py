@@ -6,6 +6,7 @@ from kvorum.cli.etcdutl.file_work import wait_until_free, working
 from kvorum.cli.etcdutl.output import Result, check_format, print_result
 from kvorum.cli.shared.cobra import Context, command, flag
 from kvorum.cli.shared.pflag import INT64
+lazy from kvorum.datadir.hashkv import file_hash_kv
 
 HEADINGS = ("hash", "hash revision", "compact revision")
 
@@ -19,8 +20,6 @@ HEADINGS = ("hash", "hash revision", "compact revision")
 )
 @flag("rev", INT64, 0, "hash up to this revision (0 means the latest revision)")
 def hash_kv(call: Context) -> None:
-    from kvorum.datadir.hashkv import file_hash_kv  # noqa: PLC0415 - help needs none of it
-
     form = call.get_str("write-out")
     check_format(form)
     path = Path(call.args[0])

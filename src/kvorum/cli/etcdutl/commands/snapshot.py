@@ -2,7 +2,7 @@
 
 from collections.abc import Callable
 from pathlib import Path
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from kvorum.cli.etcdutl.file_work import working
 from kvorum.cli.etcdutl.output import Result, check_format, print_result
@@ -12,9 +12,9 @@ from kvorum.cli.shared.output_version import V3_7, is_since
 from kvorum.cli.shared.pflag import BOOL, PATH, STRING, UINT64
 from kvorum.cli.shared.stdio import write_error
 from kvorum.golang.text import format_size
-
-if TYPE_CHECKING:
-    from kvorum.datadir.status import SnapshotStatus
+lazy from kvorum.datadir.restore import RestoreOptions
+lazy from kvorum.datadir.restore import restore as restore_snapshot
+lazy from kvorum.datadir.status import SnapshotStatus, snapshot_status
 
 STATUS_HEADINGS = ("hash", "revision", "total keys", "total size")
 
@@ -26,8 +26,6 @@ def status(call: Context) -> None:
 
 def show_status(call: Context) -> None:
     """Verify a snapshot file and print its status."""
-    from kvorum.datadir.status import snapshot_status  # noqa: PLC0415 - help needs none of it
-
     if len(call.args) != 1:
         raise bad_args("snapshot status requires exactly one argument")
     form = call.get_str("write-out")
@@ -135,9 +133,6 @@ def restore(call: Context) -> None:
 
 def run_restore(call: Context) -> None:
     """Restore a snapshot to a new data directory."""
-    from kvorum.datadir.restore import RestoreOptions  # noqa: PLC0415 - help needs none of it
-    from kvorum.datadir.restore import restore as restore_snapshot  # noqa: PLC0415
-
     if len(call.args) != 1:
         raise bad_args("snapshot restore requires exactly one argument")
     name, wal_dir = call.get_str("name"), call.get_str("wal-dir")

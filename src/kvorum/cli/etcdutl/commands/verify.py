@@ -8,6 +8,8 @@ from kvorum.cli.shared.cobra import Context, command, flag
 from kvorum.cli.shared.exits import CommandError, Exit
 from kvorum.cli.shared.pflag import PATH
 from kvorum.cli.shared.stdio import write_text
+lazy from kvorum.datadir.verify import verify_data_dir
+lazy from kvorum.golang.json import encode
 
 
 @command(
@@ -20,8 +22,6 @@ from kvorum.cli.shared.stdio import write_text
 @flag("data-dir", PATH, "", "data directory of the stopped member", required=True)
 @flag("wal-dir", PATH, "", "WAL directory, if the member uses --wal-dir")
 def verify(call: Context) -> None:
-    from kvorum.datadir.verify import verify_data_dir  # noqa: PLC0415 - help needs none of it
-
     form = call.get_str("write-out")
     check_format(form)
     if form not in {"simple", "json"}:
@@ -31,8 +31,6 @@ def verify(call: Context) -> None:
         wait_until_free(call, Path(data_dir) / "member" / "snap" / "db")
         problems = verify_data_dir(Path(data_dir), Path(wal_dir) if wal_dir else None)
     if form == "json":
-        from kvorum.golang.json import encode  # noqa: PLC0415
-
         write_text(encode({"dataDir": data_dir, "problems": problems}) + "\n")
     else:
         write_text("".join(f"{line}\n" for line in problems or [f"{data_dir}: no problems found"]))

@@ -16,6 +16,8 @@ from kvorum.ops.connection_errors import is_outage, reason_of
 from kvorum.ops.keys.browse import Browser
 from kvorum.ops.observer import Observer
 from kvorum.tls.pem import read_chain
+lazy from kvorum.console.api.call import Console
+lazy from kvorum.console.server import plan_listener, serve
 
 LISTEN = "127.0.0.1:2391"
 
@@ -57,9 +59,6 @@ def _pin_connection_flags(operation: Operation) -> None:
 
 
 async def _console(operation: Operation) -> None:
-    from kvorum.console.api.call import Console  # noqa: PLC0415
-    from kvorum.console.server import plan_listener, serve  # noqa: PLC0415 - needs the extra
-
     call, tls, user = operation.call, operation.tls, operation.user
     listener = plan_listener(*map(call.get_str, ("listen", "listen-cert", "listen-key")))
     if not user and tls and tls.cert_file:

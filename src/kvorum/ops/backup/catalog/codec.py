@@ -9,9 +9,11 @@ Only this module imports the two optional packages, and only on first use.
 
 import io
 from collections.abc import Iterable
-from importlib import import_module
 from pathlib import Path
 from typing import Any, BinaryIO, Final
+
+lazy import pyrage
+lazy import zstandard
 
 from kvorum.errors import ConfigError, CorruptionError
 from kvorum.ops.backup.stores.errors import install_hint
@@ -39,9 +41,9 @@ class Packer:
     """
 
     def __init__(self, recipients: Iterable[str] = ()) -> None:
-        self._zstd = _extra("zstandard")
+        self._zstd = _zstd()
         self._recipients = [_recipient(recipient) for recipient in recipients]
-        self._own_keys = [_extra("pyrage").x25519.Identity.generate()] if self._recipients else []
+        self._own_keys = [_pyrage().x25519.Identity.generate()] if self._recipients else []
         self._recipients += [key.to_public() for key in self._own_keys]
         self.encrypts = bool(self._recipients)
         self.suffix = COMPRESSED + (ENCRYPTED if self.encrypts else "")
@@ -54,7 +56,7 @@ class Packer:
             compressor.copy_stream(source, target, read_size=BLOCK_BYTES, write_size=BLOCK_BYTES)
             return
         with compressor.stream_reader(source, closefd=False) as compressed:
-            _extra("pyrage").encrypt_io(compressed, target, self._recipients)
+            _pyrage().encrypt_io(compressed, target, self._recipients)
 
     def unpacker(self) -> Unpacker:
         """Return an unpacker for this packer's output."""
@@ -78,7 +80,7 @@ class Unpacker:
     """
 
     def __init__(self, identities: Iterable[Path] = (), *, keys: Iterable[Any] = ()) -> None:
-        self._zstd = _extra("zstandard")
+        self._zstd = _zstd()
         self._identities = [*keys, *(key for path in identities for key in _identities(path))]
 
     def can_try(self, name: str) -> bool:
@@ -101,7 +103,7 @@ class Unpacker:
                     f"{name} is encrypted; pass the private key file with --age-identity"
                 )
             writer = self._zstd.ZstdDecompressor().stream_writer(target, closefd=False)
-            _extra("pyrage").decrypt_io(source, writer, self._identities)
+            _pyrage().decrypt_io(source, writer, self._identities)
             writer.flush()
         except self._zstd.ZstdError as error:
             raise _damaged(name, error) from None
@@ -122,17 +124,26 @@ def _damaged(name: str, error: Exception) -> CorruptionError:
     return CorruptionError(name, None, str(error), "restore from another backup or store")
 
 
-def _extra(name: str) -> Any:
+def _zstd() -> Any:
     try:
-        return import_module(name)
+        return zstandard
     except ImportError:
         raise ConfigError(
-            f"the Python module {name} is missing; {install_hint('backup')}"
+            f"the Python module zstandard is missing; {install_hint('backup')}"
+        ) from None
+
+
+def _pyrage() -> Any:
+    try:
+        return pyrage
+    except ImportError:
+        raise ConfigError(
+            f"the Python module pyrage is missing; {install_hint('backup')}"
         ) from None
 
 
 def _recipient(text: str) -> Any:
-    age = _extra("pyrage")
+    age = _pyrage()
     if PRIVATE in text or "PRIVATE KEY" in text:  # also a whole key file
         raise ConfigError(  # never echo the private key
             "--age-recipient has a private key; pass the public one: `age-keygen -y KEY-FILE`"
@@ -148,7 +159,7 @@ def _recipient(text: str) -> Any:
 
 
 def _identities(path: Path) -> list[Any]:
-    age = _extra("pyrage")
+    age = _pyrage()
     not_utf8 = f"--age-identity {path} is not UTF-8; save it as UTF-8"
     try:
         text = path.read_text("utf-8-sig")

@@ -10,6 +10,8 @@ import secrets
 from collections.abc import Callable
 from typing import Any, BinaryIO, Final
 
+lazy from azure.core.exceptions import ResourceNotFoundError
+
 from kvorum.ops.backup.stores.deadlines import last_step_s
 
 BLOCK_BYTES: Final = 4 << 20
@@ -24,8 +26,6 @@ async def list_level(service: Any, container: str, prefix: str) -> list[tuple[st
 
 
 async def delete(service: Any, path: str) -> None:
-    from azure.core.exceptions import ResourceNotFoundError  # noqa: PLC0415 - an extra
-
     try:
         async with service.get_blob_client(*path.split("/", 1)) as blob:
             await blob.delete_blob()

@@ -1,16 +1,17 @@
 import os
-import sys
 from types import SimpleNamespace
 
 import fsspec
 import pytest
 
 from kvorum.errors import ConfigError
+from kvorum.ops.backup.stores import remote, sftp
 from kvorum.ops.backup.stores.errors import StoreError, translate_store_errors
 from kvorum.ops.backup.stores.remote import _use_proxy, library_options
 from kvorum.ops.backup.stores.store import open_store, place_of
 from kvorum.ops.backup.stores.url import StoreUrl
 from tests.support.cases import for_each
+from tests.support.packages import uninstall
 from tests.support.servers import free_port
 
 
@@ -37,7 +38,7 @@ def test_azure_cli_variables_count_unless_adlfs_has_an_account(
 def test_missing_package_hint_installs_from_source_directory(
     module: str, url: str, extra: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setitem(sys.modules, module, None)
+    uninstall(monkeypatch, sftp if module == "paramiko" else remote, module)
     with pytest.raises(ConfigError, match=rf"pip install '\.\[{extra}\]'"):
         open_store(url, may_be_down=True)
 

@@ -28,6 +28,8 @@ from kvorum.ops.deploy.image_names import kubeadm_keys, release_image_name, tag_
 from kvorum.ops.deploy.member import MemberSpec, default_client_url, members_only, tls_flags
 from kvorum.ops.deploy.systemd import BIN, USER
 from kvorum.proto.versions import DEFAULT_SERVER_VERSION, EMULATED_MINORS, Version, server_version
+lazy from kvorum.cli.etcd.flags import Exit, parse_command_line
+lazy from kvorum.config.assemble import assemble
 
 EXAMPLE = ("m1=10.0.0.1", "m2=10.0.0.2", "m3=10.0.0.3")
 CERTIFICATES = "/etc/etcd"
@@ -208,9 +210,6 @@ def _emit_member_file(
 
 def _check_flags(words: Sequence[str]) -> None:
     """Reject flags that the member would fail to start with."""
-    from kvorum.cli.etcd.flags import Exit, parse_command_line  # noqa: PLC0415 - takes 0.1 s
-    from kvorum.config.assemble import assemble  # noqa: PLC0415 - the same
-
     try:
         line = parse_command_line(words)
         if line.rest:

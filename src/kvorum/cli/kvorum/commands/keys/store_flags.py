@@ -13,6 +13,7 @@ from kvorum.golang.values import GoParseError, parse_duration_ns
 from kvorum.ops.backup.catalog.layout import format_time, parse_time
 from kvorum.ops.keys.history_reader import History, in_thread
 from kvorum.ops.keys.pager import Range, is_in_range
+lazy from kvorum.ops.archive.opening import ArchiveRequest, open_archive
 
 NEED_STORE = ("age-identity", "lineage", "to-time", "from-time", "since")
 NS_PER_MS = 1_000_000
@@ -80,9 +81,6 @@ async def open_history(
     if not is_given(call, "store"):
         yield History(client, None, operation.report_progress)
         return
-    # It loads the storage engine, which would slow down the start of every `keys` command.
-    from kvorum.ops.archive.opening import ArchiveRequest, open_archive  # noqa: PLC0415
-
     request = ArchiveRequest(
         store=call.get_str("store"),
         identities=[Path(name) for name in call.get_strings("age-identity")],
