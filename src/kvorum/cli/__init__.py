@@ -6,7 +6,7 @@ handler goes here, in the first lines of ours that run: what is imported next ta
 The kernel gives PID 1, a container's first process, only the signals that it has a handler for.
 There a command exits with 128 + the signal's number, which is how a shell reports that death.
 
-Source: pid_namespaces(7); PEP 540, for `ignore_locale`.
+Source: pid_namespaces(7); PEP 686, for `require_utf8`.
 """
 
 import _signal as signal  # type: ignore[import-not-found]  # `signal` imports `enum`: several ms
@@ -41,22 +41,13 @@ def die_of_interrupts() -> None:
                 signal.signal(number, die_of)
 
 
-def ignore_locale() -> None:
-    """Make arguments, variables and paths keep their bytes, as in Go. It may restart the process.
+def require_utf8() -> None:
+    """Exit unless arguments, variables and paths keep their bytes, as in Go.
 
-    With PYTHONUTF8=0, Python decodes them by the locale, whereas all our code encodes text as
-    UTF-8. Only an option of the interpreter overrides that.
+    With PYTHONUTF8=0, Python decodes them by the locale, whereas our code encodes text as UTF-8.
     """
-    if sys.getfilesystemencoding() == "utf-8":
-        return
-    python, *words = sys.orig_argv
-    # A program that calls `main` with other arguments, or was read from stdin, cannot be repeated.
-    last_words = sys.orig_argv[len(sys.orig_argv) - len(sys.argv[1:]) :]
-    if sys.argv[0] not in {"", "-"} and sys.argv[1:] == last_words and words[:2] != ["-X", "utf8"]:
-        try:
-            os.execv(sys.executable, [python, "-X", "utf8", *words])
-        except UnicodeEncodeError:  # in a multibyte locale such as GBK
-            sys.exit("Error: this locale cannot encode an argument; set LC_ALL=C.UTF-8")
+    if sys.getfilesystemencoding() != "utf-8":
+        sys.exit("Error: Python's UTF-8 mode is off; unset PYTHONUTF8, or set LC_ALL=C.UTF-8")
 
 
 # "-m": by `python -m kvorum.cli.etcdctl`. A program that imports us keeps the handler it has.

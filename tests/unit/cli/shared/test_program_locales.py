@@ -17,11 +17,11 @@ from tests.support.servers import server_environment, start_server
 # Latin-1; UTF-8; a control character; a surrogate in UTF-8.
 ODD = b"caf\xe9 Z\xc3\xbcrich \x80 \xed\xa0\x80."
 LATIN_1, GBK = BUILT = ("en_US.ISO-8859-1", "zh_CN.GBK")
-ASCII = {"LC_ALL": "C", "PYTHONUTF8": "0"}
 PYTHONS_OWN = {b"LC_CTYPE": b""}
 """Python sets it in the C locale (PEP 538)."""
 LOCALES = [
-    ASCII,
+    {"LC_ALL": "C"},
+    {"LC_ALL": "C.UTF-8", "PYTHONUTF8": "0"},
     {},
     *(
         pytest.param(variables, marks=pytest.mark.slow)
@@ -29,7 +29,7 @@ LOCALES = [
     ),
     *(
         pytest.param(variables, marks=pytest.mark.integration)
-        for variables in ({"LANG": LATIN_1}, {"LANG": LATIN_1, "PYTHONUTF8": "0"}, {"LANG": GBK})
+        for variables in ({"LANG": LATIN_1}, {"LANG": GBK})
     ),
 ]
 
@@ -71,11 +71,13 @@ def test_put_stores_the_bytes_of_its_arguments(etcdctl, env, server):
         assert etcd.delete(ODD)
 
 
-@pytest.mark.integration
-@pytest.mark.parametrize("env", [{"LANG": GBK, "PYTHONUTF8": "0"}], indirect=True, ids=str)
-def test_argument_that_the_locale_cannot_encode_is_rejected(env):
-    done = run(script("etcdctl"), "get", b"\x80", env=env)  # only glibc's GBK has this character
-    assert (done.returncode, b"set LC_ALL=C.UTF-8" in done.stderr) == (1, True)
+@pytest.mark.parametrize("program", ["etcd", "etcdctl", "etcdutl", "kvorum"])
+def test_another_encoding_is_an_error(program):
+    done = run(
+        script(program), "--help", env=server_environment({"LC_ALL": "C", "PYTHONUTF8": "0"})
+    )
+    assert (done.returncode, done.stdout) == (1, b"")
+    assert b"unset PYTHONUTF8, or set LC_ALL=C.UTF-8" in done.stderr
 
 
 def test_child_gets_its_arguments_and_variables(env, server):
@@ -126,12 +128,3 @@ def test_bound_child_gets_its_arguments_and_the_given_variables(env, tmp_path):
     wanted = {os.fsencode(name): os.fsencode(value) for name, value in env.items()}
     received = dict(line.split(b"=", 1) for line in (tmp_path / "output").read_bytes().splitlines())
     assert received | PYTHONS_OWN == wanted | {b"WORD": ODD} | PYTHONS_OWN
-
-
-def test_program_that_calls_main_with_other_arguments_is_not_repeated():
-    program = (
-        "import sys; from kvorum.cli.etcdctl import main; print('once', flush=True);"
-        " sys.argv = ['etcdctl', 'version']; main()"
-    )
-    done = run(sys.executable, "-c", program, env=server_environment(ASCII))
-    assert done.stdout.startswith(b"once\netcdctl version")
