@@ -1,6 +1,6 @@
 """Histograms for metrics. `rpc.metrics` exports them to Prometheus.
 
-Made for the request path: `observe` takes 0.15 to 0.2 µs (CPython 3.11) and allocates nothing.
+Made for the request path: `observe` takes 0.15 to 0.2 µs in pure Python and allocates nothing.
 """
 
 from bisect import bisect_left

@@ -118,7 +118,7 @@ def test_compiled_functions_bind_each_exception_type_to_its_own_name() -> None:
 
 
 def test_compiled_modules_define_no_coroutine() -> None:
-    """mypyc cancels one by a call that Python 3.12 deprecates: an error under `-W error`."""
+    """mypyc cancels one by a deprecated call: an error under `-W error`."""
     coroutines = [
         f"{name_of(path)}:{node.name}"
         for path in compiled()

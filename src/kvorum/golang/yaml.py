@@ -36,7 +36,7 @@ _WORDS: Final[dict[str, Any]] = {
     for word in words
     for spelling in (word, word.title(), word.upper())
 } | dict.fromkeys((".nan", ".NaN", ".NAN"), math.nan)
-_UNFINISHED: Final = object()
+_UNFINISHED = sentinel("_UNFINISHED")
 _INVALID_MERGE: Final = "map merge requires map or sequence of maps as the value"
 _READ_BYTES: Final = 512
 """The size of go-yaml's input buffer."""

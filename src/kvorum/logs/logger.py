@@ -10,7 +10,7 @@ Lines are sampled, because logging every slow request would slow an overloaded m
 second, level and message, the first `SAMPLED_FIRST` are written, then every `SAMPLED_NEXT`th.
 Source: etcd's zap configuration (sampling: initial 100, thereafter 100).
 
-A call below the level costs about 170 ns (one field, CPython 3.11) and still evaluates its
+A call below the level costs about 170 ns (one field, pure Python) and still evaluates its
 arguments, so the request path does not log.
 
 Field values may be str, bool, int, float, None, or lists, tuples and dicts of them. Anything else,

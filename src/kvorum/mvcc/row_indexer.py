@@ -10,7 +10,7 @@ from kvorum.storage.files import Row
 class RowIndexer:
     """Builds each key's record and notes its lease, but leaves `live` and `dead` empty.
 
-    Cost: 3 µs a row (CPython 3.11), a quarter of it for reading.
+    Cost: 3 µs a row in pure Python, a quarter of it for reading.
     """
 
     def __init__(self, index: KeyIndex, leases: dict[bytes, int], compact_revision: int) -> None:

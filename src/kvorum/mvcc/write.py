@@ -25,7 +25,7 @@ class WriteTxn:
 
     Reads see its changes at once, and there is no rollback: validate before the first change.
 
-    Cost: begin, put and end take 4 µs for an existing key and 7 µs for a new one (CPython 3.11).
+    Cost: begin, put and end take 4 µs for an existing key and 7 µs for a new one in pure Python.
     """
 
     __slots__ = ("_changes", "_events", "_main", "_main_bytes", "_mod_field", "_store")

@@ -77,7 +77,7 @@ def append(raft: Raft, entries: list[Entry]) -> None:
 def propose_data(raft: Raft, batch: list[bytes]) -> None:
     """Propose normal entries (hot path).
 
-    0.25 µs an entry in large batches (CPython 3.11), mostly to create the `Entry`.
+    0.25 µs an entry in large batches in pure Python, mostly to create the `Entry`.
 
     Raises:
         ProposalDroppedError: the whole batch was dropped.

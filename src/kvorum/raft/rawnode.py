@@ -120,7 +120,7 @@ class RawNode:
             ProposalDroppedError: all were dropped.
 
         Cost on a leader: 0.25 to 0.4 µs an entry in batches of 50 or more, and 2 µs for a single
-        one (CPython 3.11).
+        one in pure Python.
         """
         assert batch
         raft = self.raft

@@ -29,7 +29,7 @@ _FROM_URL: Final = str.maketrans("-_+/", "+/!!")
 _WITHOUT_BREAKS: Final = dict.fromkeys(map(ord, "\r\n"))
 _skip: Final = re.compile(rf"[{_SPACE}]*").match
 _parse: Final = json.JSONDecoder(parse_int=Number).raw_decode  # `int` rejects 4,301 digits
-_UNKNOWN: Final = object()
+_UNKNOWN = sentinel("_UNKNOWN")
 """Sentinel for an unknown enum name."""
 
 Scalar = Callable[[Any], Any]

@@ -77,7 +77,7 @@ class Quota:
     def note_growth(self, txn: TxnRequest | None = None) -> None:
         """Check the quota after an applied write. A `txn` counts only if it has a put.
 
-        Called for every write: 0.15 µs (CPython 3.11).
+        Called for every write: 0.15 µs in pure Python.
         """
         if self._size() < self._limit_bytes or self._alarms.no_space:
             return
