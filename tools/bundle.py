@@ -35,7 +35,7 @@ GLIBC = re.compile(r"(lib(c|m|dl|rt|util|pthread|resolv)|ld-linux.*)\.so\.\d")
 UNUSED = (
     *("test", "idlelib", "tkinter", "turtle*", "ensurepip", "pydoc_data", "venv", "curses"),
     *("config-3*", "site-packages", "__pycache__", "_test*", "_ctypes_test*", "xx*", "_xx*"),
-    *("_tkinter*", "_curses*", "readline*", "sampling", "_zstd*"),
+    *("_tkinter*", "_curses*", "readline*", "sampling"),
 )
 """In the standard library. Without `readline`, nothing in the archive is under the plain GPL."""
 AWS_SERVICES = {"s3", "sts", "sso", "sso-oidc", "signin"}

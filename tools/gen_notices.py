@@ -1,7 +1,8 @@
 """Write `tools/notices.txt`, the archive's `licenses/BUNDLED.txt`: python -m tools.gen_notices
 
 It has the notices of the libraries inside the archive's packages, which those do not ship. Run it
-when `make lock` has changed a package of `BUNDLED`. It needs Debian 12, micromamba and rustup.
+when `make lock` has changed a package of `BUNDLED`, and for a new Python. It needs Debian,
+micromamba and rustup.
 """
 
 import html
@@ -13,8 +14,9 @@ import tempfile
 from collections.abc import Iterator
 from pathlib import Path
 
-from tools.lock import LOCK
+from tools.lock import LOCK, ROOT
 
+PYTHON = (ROOT / ".python-version").read_text().strip()
 NOTICES = Path(__file__).with_name("notices.txt")
 BUNDLED = {
     "bcrypt": ["cargo:src/_bcrypt"],
@@ -27,10 +29,13 @@ BUNDLED = {
     "pyrage": ["cargo:."],
     "pyyaml": ["conda:yaml"],
     "uvloop": ["sdist:vendor/libuv/LICENSE", "sdist:vendor/libuv/LICENSE-extra"],
-    "zstandard": ["conda:zstd"],
-    "python": ["manual:python3.11-doc", "conda:mimalloc"],  # which came with 3.13
+    # Its manual lists the software that it incorporates, except for HACL*.
+    "python": [f"manual:python{PYTHON}-doc", "file:tools/hacl.txt"],
+    # Their packages have only the exception to this license.
+    "libgcc": ["file:/usr/share/common-licenses/GPL-3"],
+    "libstdcxx": ["file:/usr/share/common-licenses/GPL-3"],
 }
-"""By package: a crate or a file of its sdist, or the library's own package."""
+"""By package: a crate or a file of its source, the library's own package, or a file here."""
 COMPLETE = ("aiohttp", "frozenlist", "multidict", "propcache", "pynacl", "wrapt", "yarl")
 """The other packages with native code. They bundle nothing, or ship its notices."""
 
@@ -45,7 +50,7 @@ def run(*command: object) -> str:
 
 
 def pinned(package: str) -> str:
-    match = re.search(rf"^{package}==\S+", LOCK.read_text(), re.MULTILINE)
+    match = re.search(rf"^{package}==\S+", f"python=={PYTHON}\n{LOCK.read_text()}", re.MULTILINE)
     return match[0] if match else package
 
 
@@ -96,11 +101,27 @@ def from_conda(_: str, name: str, work: Path) -> Notices:
 
 
 def from_manual(_: str, name: str, work: Path) -> Notices:
-    """CPython lists the software that it incorporates only in its manual."""
-    run("env", "-C", work, "apt-get", "download", name)
+    """conda-forge has no package of CPython's manual. Debian's unstable suite has the newest."""
+    (work / "lists/partial").mkdir(parents=True)
+    mirror = run("apt-get", "indextargets", "--format=$(REPO_URI)", "Label: Debian").split()[0]
+    keys = "signed-by=/usr/share/keyrings/debian-archive-keyring.gpg"
+    (work / "sources.list").write_text(f"deb [{keys}] {mirror} unstable main\n")
+    apt = ["env", "-C", work, "apt-get", "-oDir::Etc::SourceParts=-", f"-oDir::Cache={work}"]
+    apt += [f"-oDir::Etc::SourceList={work}/sources.list", f"-oDir::State::Lists={work}/lists"]
+    run(*apt, "update")
+    run(*apt, "download", name)
     run("dpkg-deb", "--extract", *work.glob(f"{name}_*.deb"), work / name)
-    for text in texts_in(work / name, "**/_sources/license.rst.txt"):
-        yield "incorporated software", re.split(r"Incorporated Software\n=+", text)[1]
+    page = (work / name / f"usr/share/doc/python{PYTHON}/html/license.html").read_text()
+    section = page.partition('<span id="otherlicenses">')[2].partition('<div class="clearer">')[0]
+    yield "incorporated software", plain_text(section).replace("¶", "")
+
+
+def from_file(_: str, path: str, _work: Path) -> Notices:
+    yield Path(path).stem, (ROOT / path).read_text()
+
+
+def plain_text(markup: str) -> str:
+    return re.sub(r"\n\s*\n", "\n\n", html.unescape(re.sub(r"<[^>]*>", "", markup)))
 
 
 def from_cargo(package: str, path: str, work: Path) -> Notices:
@@ -115,13 +136,12 @@ def from_cargo(package: str, path: str, work: Path) -> Notices:
     rust = Path(run("rustc", "--print=sysroot").strip(), "share/doc/rust/COPYRIGHT-library.html")
     own, *others = re.split(r"<pre>|</pre>", rust.read_text())
     for text in (own.partition('<h2 id="out-of-tree')[0], *others[::2]):
-        plain = html.unescape(re.sub(r"<[^>]*>", "", text))
-        yield "Rust's standard library", re.sub(r"\n\s*\n", "\n\n", plain)
+        yield "Rust's standard library", plain_text(text)
 
 
 def main() -> None:
     readers = {"cargo": from_cargo, "conda": from_conda, "sdist": from_sdist, "wheel": from_wheel}
-    readers["manual"] = from_manual
+    readers |= {"file": from_file, "manual": from_manual}
     sections: dict[str, tuple[str, set[str]]] = {}
     with tempfile.TemporaryDirectory() as work:
         for package, sources in BUNDLED.items():

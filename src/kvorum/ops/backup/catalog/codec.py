@@ -4,16 +4,17 @@ Standard tools can read the result:
 
     age --decrypt --identity key.txt full.db.zst.age | zstd --decompress > full.db
 
-Only this module imports the two optional packages, and only on first use.
+Only this module imports `pyrage`, an extra, and `compression.zstd`, which some Pythons lack.
 """
 
 import io
+import shutil
 from collections.abc import Iterable
 from pathlib import Path
 from typing import Any, BinaryIO, Final
+lazy from compression import zstd
 
 lazy import pyrage
-lazy import zstandard
 
 from kvorum.errors import ConfigError, CorruptionError
 from kvorum.ops.backup.stores.errors import install_hint
@@ -41,7 +42,7 @@ class Packer:
     """
 
     def __init__(self, recipients: Iterable[str] = ()) -> None:
-        self._zstd = _zstd()
+        _require_zstd()
         self._recipients = [_recipient(recipient) for recipient in recipients]
         self._own_keys = [_pyrage().x25519.Identity.generate()] if self._recipients else []
         self._recipients += [key.to_public() for key in self._own_keys]
@@ -51,12 +52,10 @@ class Packer:
 
     def pack(self, source: BinaryIO, target: BinaryIO) -> None:
         """Compress and encrypt a stream, in constant memory."""
-        compressor = self._zstd.ZstdCompressor(level=LEVEL, write_checksum=True)
-        if not self._recipients:
-            compressor.copy_stream(source, target, read_size=BLOCK_BYTES, write_size=BLOCK_BYTES)
-            return
-        with compressor.stream_reader(source, closefd=False) as compressed:
-            _pyrage().encrypt_io(compressed, target, self._recipients)
+        if self._recipients:
+            _pyrage().encrypt_io(_Compressing(source), target, self._recipients)
+        else:
+            shutil.copyfileobj(_Compressing(source), target, BLOCK_BYTES)
 
     def unpacker(self) -> Unpacker:
         """Return an unpacker for this packer's output."""
@@ -80,7 +79,7 @@ class Unpacker:
     """
 
     def __init__(self, identities: Iterable[Path] = (), *, keys: Iterable[Any] = ()) -> None:
-        self._zstd = _zstd()
+        _require_zstd()
         self._identities = [*keys, *(key for path in identities for key in _identities(path))]
 
     def can_try(self, name: str) -> bool:
@@ -94,18 +93,16 @@ class Unpacker:
             ConfigError: it is encrypted to another key.
             CorruptionError: it is corrupt.
         """
+        if not self.can_try(name):
+            raise ConfigError(f"{name} is encrypted; pass the private key file with --age-identity")
+        writer = _Decompressing(target)
         try:
-            if not name.endswith(ENCRYPTED):
-                self._zstd.ZstdDecompressor().copy_stream(source, target, BLOCK_BYTES, BLOCK_BYTES)
-                return
-            if not self._identities:
-                raise ConfigError(
-                    f"{name} is encrypted; pass the private key file with --age-identity"
-                )
-            writer = self._zstd.ZstdDecompressor().stream_writer(target, closefd=False)
-            _pyrage().decrypt_io(source, writer, self._identities)
-            writer.flush()
-        except self._zstd.ZstdError as error:
+            if name.endswith(ENCRYPTED):
+                _pyrage().decrypt_io(source, writer, self._identities)
+            else:
+                shutil.copyfileobj(source, writer, BLOCK_BYTES)
+            writer.finish()
+        except zstd.ZstdError as error:
             raise _damaged(name, error) from None
         except Exception as error:
             # pyrage may not be installed. It reports corruption after the header as an OSError.
@@ -120,16 +117,57 @@ class Unpacker:
             raise _damaged(name, error) from None
 
 
+class _Compressing:
+    """Reads a stream as one zstd frame. `ZstdFile` compresses only writes, and age must read."""
+
+    def __init__(self, source: BinaryIO) -> None:
+        option = zstd.CompressionParameter
+        options: dict[int, int] = {option.compression_level: LEVEL, option.checksum_flag: True}
+        self._compressor = zstd.ZstdCompressor(options=options)
+        self._source, self._ready, self._has_ended = source, io.BytesIO(), False
+
+    def read(self, size: int = -1, /) -> bytes:
+        while not (data := self._ready.read(size)) and not self._has_ended:
+            block, compressor = self._source.read(BLOCK_BYTES), self._compressor
+            self._ready = io.BytesIO(compressor.compress(block) if block else compressor.flush())
+            self._has_ended = not block
+        return data
+
+
+class _Decompressing:
+    """Writes the content of zstd frames. `ZstdFile` decompresses only reads, and age must write."""
+
+    def __init__(self, target: BinaryIO) -> None:
+        self._target, self._frame = target, zstd.ZstdDecompressor()
+
+    def write(self, data: bytes, /) -> int:
+        rest = data
+        while rest or not (self._frame.eof or self._frame.needs_input):
+            if self._frame.eof:
+                self._frame = zstd.ZstdDecompressor()
+            self._target.write(self._frame.decompress(rest, BLOCK_BYTES))
+            rest = self._frame.unused_data
+        return len(data)
+
+    def flush(self) -> None:
+        self._target.flush()
+
+    def finish(self) -> None:
+        if not self._frame.eof:
+            raise zstd.ZstdError("the file ends inside a zstd frame")
+
+
 def _damaged(name: str, error: Exception) -> CorruptionError:
     return CorruptionError(name, None, str(error), "restore from another backup or store")
 
 
-def _zstd() -> Any:
+def _require_zstd() -> None:
     try:
-        return zstandard
+        _ = zstd.ZstdError  # loads it
     except ImportError:
         raise ConfigError(
-            f"the Python module zstandard is missing; {install_hint('backup')}"
+            "backups need compression.zstd, which this Python was built without; use Kvorum's"
+            " archive, or a Python that was built with libzstd"
         ) from None
 
 

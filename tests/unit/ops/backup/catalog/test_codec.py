@@ -1,4 +1,5 @@
 import io
+import random
 import subprocess
 from itertools import product
 from pathlib import Path
@@ -6,6 +7,7 @@ from shutil import which
 
 import pyrage
 import pytest
+import zstandard
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 from cryptography.hazmat.primitives.serialization import (
     Encoding,
@@ -15,8 +17,8 @@ from cryptography.hazmat.primitives.serialization import (
 )
 
 from kvorum.errors import ConfigError, CorruptionError
-from kvorum.ops.backup.catalog.codec import Packer, Unpacker
-from tests.support.programs import run_program
+from kvorum.ops.backup.catalog.codec import BLOCK_BYTES, Packer, Unpacker
+from tests.support.programs import run_program, run_python
 
 CONTENT = b"some rows, " * 100_000
 
@@ -42,6 +44,38 @@ def test_pack_round_trips(key: tuple[str, Path]) -> None:
         packed = packer.pack_bytes(CONTENT)
         assert len(packed) < len(CONTENT) / 100
         assert unpacked(packed, f"x{packer.suffix}", path) == CONTENT
+
+
+@pytest.mark.parametrize("size", [0, 1, BLOCK_BYTES, 2 * BLOCK_BYTES + 1])
+def test_files_of_0_9_0_are_read_and_the_reverse(size: int, key: tuple[str, Path]) -> None:
+    """It packed with the package `zstandard`."""
+    content = random.Random(size).randbytes(size // 3).ljust(size, b"\0")
+    old = io.BytesIO()
+    zstandard.ZstdCompressor(level=3, write_checksum=True).copy_stream(io.BytesIO(content), old)
+    encrypted = pyrage.encrypt(old.getvalue(), [pyrage.x25519.Recipient.from_str(key[0])])
+    assert unpacked(old.getvalue(), "x.zst") == content
+    assert unpacked(encrypted, "x.zst.age", key[1]) == content
+    new = Packer().pack_bytes(content)
+    assert zstandard.get_frame_parameters(new).has_checksum
+    assert zstandard.ZstdDecompressor().stream_reader(new).read() == content
+
+
+def test_all_frames_are_read_and_a_partial_one_is_damage() -> None:
+    frame = Packer().pack_bytes(CONTENT)
+    assert unpacked(frame * 2, "x.zst") == CONTENT * 2
+    for packed in (b"", frame[:-1], frame + frame[:9], frame + b"not a frame"):
+        with pytest.raises(CorruptionError):
+            unpacked(packed, "x.zst")
+
+
+@pytest.mark.slow
+def test_without_zstd_only_commands_that_need_it_fail(tmp_path: Path) -> None:
+    program = "import sys; sys.modules['_zstd'] = None; from kvorum.cli.kvorum import main; main()"
+    listed = run_python("-c", program, "backup", "--list", f"--store={tmp_path}")
+    assert listed.stdout == "no complete backup\n"
+    verified = run_python("-c", program, "backup", "--verify", f"--store={tmp_path}")
+    assert verified.returncode != 0
+    assert verified.stderr.startswith("Error: backups need compression.zstd, which this Python")
 
 
 @pytest.mark.skipif(which("zstd") is None, reason="no zstd")
