@@ -5,7 +5,6 @@ import os
 import re
 import shutil
 import subprocess
-import threading
 from dataclasses import dataclass
 from pathlib import Path
 
@@ -14,7 +13,7 @@ from pyrage import x25519
 
 from kvorum.clock import unix_ms
 from kvorum.ops.archive import archive
-from kvorum.ops.archive.sources import FETCHES_MAX, StoredLineage
+from kvorum.ops.archive.sources import StoredLineage
 from kvorum.ops.backup.catalog.codec import Unpacker
 from kvorum.ops.backup.catalog.layout import format_time
 from kvorum.ops.backup.stores.store import open_store
@@ -218,23 +217,6 @@ def test_no_decrypted_byte_is_in_a_file_or_behind_a_port_even_after_a_kill(site,
         assert listening
         assert listening.isdisjoint(map(os.readlink, files))
     assert not [*temp.iterdir()]
-
-
-def test_remote_segments_are_fetched_concurrently_and_arrive_in_order(site):
-    local, together = open_store(str(site.store)), threading.Barrier(FETCHES_MAX, timeout=60)
-
-    class Remote:
-        url = local.url
-
-        def open(self, name):
-            together.wait()
-            return local.open(name)
-
-    (backup,) = backups_of(str(site.store))
-    source = StoredLineage(Remote(), backup.lineage, Unpacker([site.identity]))
-    segments = backup.segments[:FETCHES_MAX]
-    names = [one.name.partition("/")[2] for one in source.segments(backup, segments)]
-    assert names == [segment.name for segment in segments]
 
 
 @pytest.mark.extended

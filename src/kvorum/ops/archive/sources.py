@@ -4,12 +4,9 @@ Each file is checked against its SHA-256 before any of it is parsed. Nothing tha
 decompressed here is written to the disk, except into a `SealedFile`.
 """
 
-from collections import deque
-from collections.abc import Generator, Iterable, Iterator
-from concurrent.futures import Future
+from collections.abc import Generator, Iterator, Sequence
 from dataclasses import dataclass
-from functools import lru_cache, partial
-from hashlib import sha256
+from functools import lru_cache
 from io import BytesIO
 from pathlib import Path
 from typing import BinaryIO, Final, Protocol, cast
@@ -20,22 +17,18 @@ from kvorum.datadir.sha import ChecksumVerifier
 from kvorum.errors import ConfigError, CorruptionError
 from kvorum.ops.archive.sealed_database import read_bucket
 from kvorum.ops.backup.catalog.codec import Unpacker
-from kvorum.ops.backup.catalog.fetch import download
+from kvorum.ops.backup.catalog.fetch import download, read_heads
 from kvorum.ops.backup.catalog.layout import Backup, Segment, format_time, read_catalog
 from kvorum.ops.backup.catalog.timeline import windows_at
-from kvorum.ops.backup.stores.remote import RemoteStore
-from kvorum.ops.backup.stores.store import DirectoryStore, Store
+from kvorum.ops.backup.stores.store import Store
 from kvorum.ops.errors import OperationError, RefusedError
 from kvorum.ops.keys.sealed import SealedFile
 from kvorum.ops.recovery.point_in_time import RestoreTarget, find_backups
 from kvorum.storage.buckets import KEY
 from kvorum.storage.files import Row
-from kvorum.threads import start_call
 
-FETCHES_MAX: Final = 10
-"""botocore has this many connections, and sshd by default drops further ones that log in."""
-ONE_REQUEST_BYTES: Final = 1 << 20
-"""A smaller segment is fetched in one round trip. To open a file takes another, for its size."""
+SFTP_LOGINS_MAX: Final = 10
+"""By default, sshd drops further connections that have not logged in yet."""
 LISTED_CHAINS_MAX: Final = 3
 
 
@@ -64,7 +57,7 @@ class Source(Protocol):
         """Yield the rows of a full backup's keys, oldest first."""
         ...
 
-    def segments(self, backup: Backup, segments: Iterable[Segment]) -> Generator[Unpacked]: ...
+    def segments(self, backup: Backup, segments: Sequence[Segment]) -> Generator[Unpacked]: ...
 
     def revision_at(self, time_ms: int, flag: str) -> int:
         """Return the revision at a time, or refuse in the name of the flag that gave it."""
@@ -96,34 +89,14 @@ class StoredLineage:
                 self._unpacker.unpack(name, cast(BinaryIO, packed), cast(BinaryIO, database))
             yield from read_bucket(name, database, KEY.name)
 
-    def segments(self, backup: Backup, segments: Iterable[Segment]) -> Generator[Unpacked]:
-        for name, packed in self._fetch_ahead(backup, segments):
-            content = BytesIO()
-            self._unpacker.unpack(name, BytesIO(packed), content)
+    def segments(self, backup: Backup, segments: Sequence[Segment]) -> Generator[Unpacked]:
+        heads = read_heads(self._store, backup, segments, sftp_logins=SFTP_LOGINS_MAX)
+        for segment, head in zip(segments, heads, strict=True):
+            name, packed, content = f"{backup.directory}/{segment.name}", BytesIO(), BytesIO()
+            download(self._store, name, segment.sha256, packed, head)
+            packed.seek(0)
+            self._unpacker.unpack(name, packed, content)
             yield Unpacked(name, content.getvalue())
-
-    def _fetch_ahead(
-        self, backup: Backup, segments: Iterable[Segment]
-    ) -> Iterator[tuple[str, bytes]]:
-        if isinstance(self._store, DirectoryStore):
-            yield from (self._fetch(backup, segment) for segment in segments)
-            return
-        running: deque[Future[tuple[str, bytes]]] = deque()
-        for segment in segments:
-            running.append(start_call(partial(self._fetch, backup, segment)))
-            if len(running) == FETCHES_MAX:
-                yield running.popleft().result()
-        yield from (fetch.result() for fetch in running)
-
-    def _fetch(self, backup: Backup, segment: Segment) -> tuple[str, bytes]:
-        name = f"{backup.directory}/{segment.name}"
-        if isinstance(self._store, RemoteStore):
-            head = self._store.read_head(name, ONE_REQUEST_BYTES)
-            if sha256(head).hexdigest().startswith(segment.sha256):
-                return name, head
-        packed = BytesIO()
-        download(self._store, name, segment.sha256, packed)
-        return name, packed.getvalue()
 
     def revision_at(self, time_ms: int, flag: str) -> int:
         target = RestoreTarget(time_ms=time_ms, lineage=self._lineage)
@@ -161,7 +134,7 @@ class SnapshotFile:
         with open_input(self.path) as database:
             yield from database.rows(KEY.name)
 
-    def segments(self, backup: Backup, segments: Iterable[Segment]) -> Generator[Unpacked]:
+    def segments(self, backup: Backup, segments: Sequence[Segment]) -> Generator[Unpacked]:
         yield from ()
 
     def revision_at(self, time_ms: int, flag: str) -> int:

@@ -5,7 +5,7 @@ from pathlib import Path
 
 from kvorum.errors import CorruptionError
 from kvorum.ops.backup.catalog.codec import Unpacker
-from kvorum.ops.backup.catalog.fetch import ChainReader
+from kvorum.ops.backup.catalog.fetch import ChainReader, read_heads
 from kvorum.ops.backup.catalog.layout import (
     Backup,
     Catalog,
@@ -82,9 +82,10 @@ def verify_store(
 def _verify(reader: ChainReader, path: Path, damage: list[str]) -> Backup:
     """Return the backup up to its first corrupt segment."""
     reader.fetch_full(path)
+    heads = read_heads(reader.store, reader.backup, reader.backup.segments)
     for segment in reader.backup.segments:
         try:
-            reader.fetch_segments([segment], path)
+            reader.fetch_segments([segment], path, heads=heads)
         except (StoreError, CorruptionError) as error:
             damage.append(str(error))
             return reader.backup.ending_before(segment)
