@@ -32,10 +32,13 @@ class SealedFile:
         self._encryptor, self._decryptor = cipher.encryptor(), cipher.decryptor()
         self._file = SpooledTemporaryFile(MEMORY_BYTES_MAX, buffering=_BUFFER_BYTES)  # noqa: SIM115
         self.size_bytes = self._position = 0
+        self._was_read = False
 
     def append(self, data: bytes) -> Place:
         try:
-            self._file.seek(self.size_bytes)
+            if self._was_read:  # a seek flushes, which would cost a system call for each key
+                self._file.seek(self.size_bytes)
+                self._was_read = False
             self._file.write(self._encryptor.update(data))
         except OSError as error:
             raise OSError(error.errno, error.strerror, f"{gettempdir()} (see TMPDIR)") from None
@@ -44,6 +47,7 @@ class SealedFile:
 
     def read_at(self, offset: int, size: int) -> bytes:
         block, skipped = divmod(offset, _BLOCK_BYTES)
+        self._was_read = True
         self._file.seek(offset - skipped)
         self._decryptor.reset_nonce(block.to_bytes(_BLOCK_BYTES))
         return self._decryptor.update(self._file.read(skipped + size))[skipped:]
