@@ -1,7 +1,8 @@
 """A program that prints the CPU time of one kind of call: `CLIENT CALL ENDPOINT COUNT`.
 
 The member has COUNT keys under `PREFIX`. Each call is written once, as a coroutine. With `Etcd`
-nothing in it waits, so it runs without an event loop.
+nothing in it waits, so it runs without an event loop. A CALL that ends in `NAMESPACED` is made
+within a namespace.
 """
 
 import asyncio
@@ -12,7 +13,9 @@ from contextlib import AsyncExitStack, suppress
 
 import kvorum
 
-PREFIX = "/deep/"
+NAMESPACED = "-namespace"
+NAMESPACE = "/" if sys.argv[2:3] and sys.argv[2].endswith(NAMESPACED) else ""
+PREFIX = "/deep/".removeprefix(NAMESPACE)
 
 
 async def result(value):
@@ -85,6 +88,11 @@ async def lead(etcd, stack, key, value):
     return (await take(leaders, 1))[0].value == await result(etcd.leader(key))
 
 
+async def update_registration(etcd, stack, key, value):
+    registration = await enter(stack, etcd.register(key, value, ttl_s=600))
+    return await result(registration.update("new"))
+
+
 SINGLE = {
     "get": lambda etcd, _, key, __: etcd.get(key),
     "get_entry": lambda etcd, _, key, __: etcd.get_entry(key),
@@ -101,6 +109,7 @@ SINGLE = {
     "watch": watch_key,
     "lease": lambda etcd, stack, *_: enter(stack, etcd.lease(600)),
     "register": lambda etcd, stack, key, value: enter(stack, etcd.register(key, value, ttl_s=600)),
+    "register-update": update_registration,
     "lock": lambda etcd, stack, key, _: enter(stack, etcd.lock(key, ttl_s=600).acquire()),
     "election": lead,
 }
@@ -109,7 +118,9 @@ SINGLE = {
 
 async def measure(client, name, endpoint, count):
     async with AsyncExitStack() as outer:
-        etcd = await enter(outer, getattr(kvorum, client)(endpoint, timeout_s=60))
+        etcd = await enter(
+            outer, getattr(kvorum, client)(endpoint, timeout_s=60, namespace=NAMESPACE)
+        )
         await result(etcd.status())  # connects
         entries = await result(etcd.get_prefix(PREFIX)) if name in SINGLE else {}
         started_s = time.process_time()
@@ -123,7 +134,7 @@ async def measure(client, name, endpoint, count):
 
 def main():
     client, name, endpoint, count = sys.argv[1:]
-    work = measure(client, name, endpoint, int(count))
+    work = measure(client, name.removesuffix(NAMESPACED), endpoint, int(count))
     if client == "AsyncEtcd":
         asyncio.run(work)
     else:

@@ -7,7 +7,7 @@ from functools import cache
 
 from tests.support.waiting import wait_until
 
-from bench.survey.cell import cell, growth
+from bench.survey.cell import cell, growth, table
 from bench.survey.data import APP, KEYS, filled, holding, names, snapshot_status, texts
 from kvorum.ops.backup.stores.errors import PART
 
@@ -53,15 +53,25 @@ def backup(side):
     return has_files
 
 
-@cell("kvorum/restore", "50,000 keys; stock: snapshot restore and hashkv", kind="nearest")
-def restore(side):
+@cache
+def filled_file(side):
+    return filled(side.stock).save(side.new_folder() / "snapshot")
+
+
+@table(
+    {
+        "kvorum/restore": ("50,000 keys; stock: snapshot restore and hashkv", filled_store),
+        "kvorum/restore-file": ("the same from a snapshot file", filled_file),
+    },
+    kind="nearest",
+)
+def restore(source, side):
     with side.new_member() as member:
         if side.is_stock:
-            snapshot = filled(side).save(side.new_folder() / "snapshot")
-            side.run("etcdutl", "snapshot", "restore", snapshot, *member.identity)
+            side.run("etcdutl", "snapshot", "restore", filled_file(side), *member.identity)
             side.run("etcdutl", "hashkv", member.server.data_dir / "member/snap/db")
         else:
-            flags = f"--store={filled_store(side)}", "--bump-revision=0"
+            flags = f"--store={source(side)}", "--bump-revision=0"
             side.run("kvorum", "restore", *flags, *member.identity)
         return member.start().HashKV().hash
 

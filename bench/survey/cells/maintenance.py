@@ -1,7 +1,7 @@
 """The Maintenance service, and compaction."""
 
-from bench.survey.cell import cell, table
-from bench.survey.data import filled, restored, snapshot_status
+from bench.survey.cell import cell, growth, table
+from bench.survey.data import filled, key, restored, snapshot_status, texts
 
 
 def small_calls(member):
@@ -42,3 +42,14 @@ def defragment(side):
     with side.cpu(member := filled(side)):
         member.Defragment()
     return member.HashKV().hash
+
+
+@growth("audit/deletes", "N deletes, each with a line in the audit log", size=500)
+def audited_deletes(side, count):
+    log = side.new_folder() / "audit.log"
+    with side.member(f"--audit-log={log}") as member:
+        member.fill(texts(count))
+        with side.cpu(member):
+            member.many("DeleteRange", ({"key": key(number)} for number in range(count)))
+        member.server.terminate()
+    return log.read_text().count("KV/DeleteRange") == count

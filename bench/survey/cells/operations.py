@@ -30,6 +30,7 @@ PKI = {
     "renew": "renew --new-key --days-left=400",
     "show": "show {files}",
     "revoke": "revoke {files}",
+    "revoke-one": "revoke {first}",
     "rotate-ca": "rotate-ca trust; rotate-ca renew; rotate-ca finish",
 }
 
@@ -86,7 +87,7 @@ def pki(lines, side, count):
         side.run("kvorum", "pki", "issue", "peer", *names, f"--dir={folder}")
     files = " ".join(f"{folder}/{name}.crt" for name in names)
     flags = [] if lines.startswith("show") else [f"--dir={folder}"]
-    steps = lines.format(names=" ".join(names), files=files).split(";")
+    steps = lines.format(names=" ".join(names), files=files, first=files.split()[0]).split(";")
     return all(side.run("kvorum", "pki", *step.split(), *flags) for step in steps)
 
 

@@ -2,7 +2,7 @@
 
 from bench.survey import client_calls
 from bench.survey.cell import growth_table, table
-from bench.survey.client_calls import BULK, SINGLE
+from bench.survey.client_calls import BULK, NAMESPACED, SINGLE
 from bench.survey.data import filled, holding
 from bench.survey.shapes import SIZE, pairs, shaped
 
@@ -45,11 +45,17 @@ def run_calls(client, name, member, side, count):
     return True
 
 
+def in_namespace(*calls):
+    return rows([name + NAMESPACED for name in calls], "the same as without, in a namespace")
+
+
+@growth_table(in_namespace("get_prefix", "watch_prefix-history"), size=SIZE, rounds=3)
 @growth_table(rows(BULK, "one call for N deep keys"), size=SIZE, rounds=3)
 def bulk(client, name, side, count):
     return run_calls(client, name, shaped(side.stock, count).member, side, count)
 
 
+@growth_table(in_namespace("put", "transaction"), size=50, rounds=3)
 @growth_table(rows(SINGLE, "N calls; what they open stays open"), size=50, rounds=3)
 def single(client, name, side, count):
     with holding(side.stock, pairs("deep", count)) as member:

@@ -1,16 +1,20 @@
 """A member with mTLS, and ECDSA keys."""
 
 from contextlib import closing
+from datetime import UTC, datetime
 from functools import cache
 from pathlib import Path
 
 import grpc
+from cryptography.hazmat.primitives.serialization import Encoding
 
-from bench.secured import secured
+from bench.secured import certificates, secured
 from bench.survey.calls import Calls, prefix
-from bench.survey.cell import table
+from bench.survey.cell import cell, table
 from bench.survey.data import binary, digest, digest_events
 from bench.survey.shapes import pairs
+from kvorum.tls.issuer import Signer
+from kvorum.tls.pem import read_key
 
 
 @cache
@@ -58,3 +62,18 @@ def over_tls(work, side, size):
     member, connect = secure(side)
     with side.cpu(member):
         return work(connect, size)
+
+
+@cell("tls/handshakes-crl", "50 connections under a CRL of N certificates", rounds=1, size=1000)
+def under_crl(side, count):
+    with certificates(with_rsa=False) as made:
+        signer = Signer(made.authority.cert, read_key(made.ca.with_name("ca.key")))
+        revoked = dict.fromkeys(range(1, count + 1), datetime.now(UTC))
+        (crl := made.folder / "crl").write_bytes(
+            signer.sign_crl(revoked).public_bytes(Encoding.DER)
+        )
+        files = made.ca, made.client.key, made.client.cert
+        credentials = grpc.ssl_channel_credentials(*(file.read_bytes() for file in files))
+        flags = *made.flags(made.server), f"--client-crl-file={crl}"
+        with side.member(*flags, client_schemes=("http", "https")) as member, side.cpu(member):
+            return handshakes(lambda: closing(Calls(member.server.target, credentials)), 50)
