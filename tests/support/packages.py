@@ -1,8 +1,16 @@
-"""Pretends that an optional package is not installed."""
+"""Optional packages: skips the tests that need one, or pretends that one is missing."""
 
+import importlib.util
 from types import LazyImportType, ModuleType
 
 import pytest
+
+
+def needs(*modules: str) -> pytest.MarkDecorator:
+    """A mark: the tests are skipped, and say what to do, where one of `modules` is not there."""
+    missing = [name for name in modules if importlib.util.find_spec(name) is None]
+    reason = f"not installed: {', '.join(missing)} (run `make interop` or `make emulators`)"
+    return pytest.mark.skipif(bool(missing), reason=reason)
 
 
 def uninstall(monkeypatch: pytest.MonkeyPatch, user: ModuleType, name: str) -> None:
