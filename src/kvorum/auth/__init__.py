@@ -3,9 +3,10 @@
 `AuthStore` holds the users and roles, and `Authorizer` checks requests against them.
 """
 
-from kvorum.auth.authorizer import ANONYMOUS, AuthInfo, Authorizer
-from kvorum.auth.passwords import PASSWORD_BYTES_MAX, hash_password
-from kvorum.auth.store import ROOT, AuthStore
+# Lazy, so that the flags in `options` load without the storage.
+lazy from kvorum.auth.authorizer import ANONYMOUS, AuthInfo, Authorizer
+lazy from kvorum.auth.passwords import PASSWORD_BYTES_MAX, hash_password
+lazy from kvorum.auth.store import ROOT, AuthStore
 
 __all__ = [
     "ANONYMOUS",

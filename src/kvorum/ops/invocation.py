@@ -6,7 +6,7 @@ from dataclasses import dataclass
 from kvorum.client import Client, TlsOptions
 from kvorum.ops.checks import Checks
 from kvorum.ops.cluster_status import MemberView, fetch_cluster_status
-from kvorum.ops.http_probes import HttpProbe, fetch, probe_member
+lazy from kvorum.ops.http_probes import HttpProbe, fetch, probe_member
 
 
 @dataclass

@@ -8,13 +8,8 @@ from pathlib import Path
 from shutil import which
 from typing import Final
 
-from kvorum.cli.kvorum.runner import (
-    CONNECTION_FLAGS,
-    Operation,
-    Work,
-    report_progress,
-    run_operation,
-)
+from kvorum.cli.kvorum.reporting import report_progress
+from kvorum.cli.kvorum.runner import CONNECTION_FLAGS, Operation, Work, run_operation
 from kvorum.cli.shared.cobra import Context
 from kvorum.cli.shared.exits import CommandError
 from kvorum.cli.shared.settings import variable_of

@@ -4,7 +4,7 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 
 from kvorum.cli.etcdutl.file_work import describe
-from kvorum.cli.kvorum.runner import Outcome, refusal
+from kvorum.cli.kvorum.reporting import Outcome, refusal
 from kvorum.cli.shared.exits import CommandError
 from kvorum.cli.shared.interrupts import cleanup_on_signal
 from kvorum.errors import ConfigError, KvorumError

@@ -23,7 +23,8 @@ def help_of(root: Group, found: ResolvedCommand) -> str:
     name = " ".join((root.name, *found.path))
     if isinstance(command, Group):
         text = [f"{command.summary}."]
-        rows = _children(command) if root.is_own else _leaves(command, "")
+        children = filter(None, map(command.listed, command.names))
+        rows = children if root.is_own else _leaves(command, "")
         commands = _section("Commands", sorted(rows))
     else:
         text = [f"{command.summary}.", *command.text.replace("{program}", root.name).split("\n\n")]
@@ -49,16 +50,6 @@ def usage_of(command: Command | Group, name: str) -> str:
 def global_options(root: Group) -> str:
     """Return the section on the global flags."""
     return _section("Global options", _rows(root.flags)) if root.flags else ""
-
-
-def _children(group: Group) -> Iterator[tuple[str, str]]:
-    """Yield only the direct subcommands, to keep the list short."""
-    for name in group.names:
-        below = group.child(name)
-        if isinstance(below, Group):
-            yield f"{name} {below.word}", below.summary
-        elif not below.hidden:
-            yield name, below.summary
 
 
 def _leaves(group: Group, path: str) -> Iterator[tuple[str, str]]:

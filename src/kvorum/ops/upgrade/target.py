@@ -5,8 +5,12 @@ from dataclasses import dataclass
 from kvorum.client import Client
 from kvorum.ops.cluster_status import ClusterView, MemberView
 from kvorum.ops.implementation import KVORUM, NAMES, implementation_of
-from kvorum.ops.upgrade.preflight import minor_version
-from kvorum.proto.versions import Version
+from kvorum.proto.versions import Version, parse_version
+
+
+def minor_version(member: MemberView) -> Version | None:
+    """Return a member's minor version, or None if it is unreachable."""
+    return parse_version(member.status.version).cluster if member.status is not None else None
 
 
 @dataclass(frozen=True, slots=True)

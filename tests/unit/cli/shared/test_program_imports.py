@@ -32,3 +32,27 @@ def test_version_imports_next_to_nothing(program: str) -> None:
     assert not imported & costly
     ours = {name for name in imported if name.startswith("kvorum.")}
     assert not {name for name in ours if name.startswith(("kvorum.client", "kvorum.proto"))}
+
+
+@pytest.mark.parametrize("line", ["--help", "keys", "upgrade --help", "__complete r"])
+def test_list_of_commands_loads_none_of_them(line: str) -> None:
+    imported = imported_by("kvorum", *line.split())
+    assert not {name for name in imported if name.startswith(("kvorum.ops", "asyncio"))}
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    ("line", "unused"),
+    [
+        ("deploy alerts.yaml", "kvorum.client"),
+        ("pki init --dir=DIR", "kvorum.client"),
+        ("backup --list --store=DIR", "kvorum.ops.backup.service.service"),
+        ("defrag --help", "kvorum.datadir"),
+        ("doctor --help", "kvorum.ops.doctor.directory"),
+        ("keys tree --help", "kvorum.ops.backup.stores.store"),
+        ("member add --help", "kvorum.datadir"),
+        ("upgrade check --help", "kvorum.peer.transport"),
+    ],
+)
+def test_command_loads_only_what_it_runs(line: str, unused: str, tmp_path) -> None:
+    assert unused not in imported_by("kvorum", *line.replace("DIR", str(tmp_path)).split())

@@ -5,8 +5,9 @@ from contextlib import aclosing
 from importlib.util import find_spec
 
 from kvorum.cli.kvorum.offline import offline
+from kvorum.cli.kvorum.root import ROOT
 from kvorum.cli.kvorum.runner import Operation, connection_flags, run_operation
-from kvorum.cli.shared.cobra import Context, command, flag
+from kvorum.cli.shared.cobra import Context, flag
 from kvorum.cli.shared.interrupts import interrupt_event
 from kvorum.cli.shared.pflag import BOOL, PATH, STRING
 from kvorum.errors import ConfigError, WireError
@@ -15,17 +16,16 @@ from kvorum.ops.backup.stores.store import open_store
 from kvorum.ops.connection_errors import is_outage, reason_of
 from kvorum.ops.keys.browse import Browser
 from kvorum.ops.observer import Observer
-from kvorum.tls.pem import read_chain
 lazy from kvorum.console.api.call import Console
 lazy from kvorum.console.server import plan_listener, serve
+lazy from kvorum.tls.pem import read_chain
 
 LISTEN = "127.0.0.1:2391"
 
 
-@command(
+@ROOT.command(
     "console",
     "",
-    "Browse a cluster's members, keys, space usage and backups in a web browser",
     """\
 It prints a URL with a new token, and serves until Ctrl-C. Whoever has that URL acts with the
 credentials given here. An address other than loopback needs --listen-cert and --listen-key.

@@ -5,24 +5,26 @@ from functools import partial
 from pathlib import Path
 
 from kvorum.cli.kvorum.offline import offline
-from kvorum.cli.kvorum.runner import Outcome, connection_flags, report_progress, run_operation
-from kvorum.cli.shared.cobra import Context, command, flag
+from kvorum.cli.kvorum.reporting import Outcome, report_progress
+from kvorum.cli.kvorum.root import POD
+from kvorum.cli.kvorum.runner import connection_flags, run_operation
+from kvorum.cli.shared.cobra import Context, flag
 from kvorum.cli.shared.exits import CommandError
 from kvorum.cli.shared.pflag import BOOL, STRING, STRINGS
 from kvorum.ops.backup.workdir import work_directory
 from kvorum.ops.pod import kubernetes
-from kvorum.ops.pod.certificates import issue_secrets
 from kvorum.ops.pod.password import find_password_file, read_password
 from kvorum.ops.pod.release import VALUES_HASH, Release
 from kvorum.ops.pod.settings import PodSettings
-from kvorum.ops.pod.supervisor import Supervisor
 from kvorum.ops.pod.volume import Directories
+lazy from kvorum.ops.pod.certificates import issue_secrets
+lazy from kvorum.ops.pod.supervisor import Supervisor
 
 _ONLY_IN_POD = "this command runs only in a Pod of the Helm chart"
 
 
 # A flag, so that an older image fails. It would ignore a variable, and serve without a password.
-@command("run", "[-- RESTORE-COMMAND...]", "Run the Pod's member, and keep it in the cluster")
+@POD.command("run", "[-- RESTORE-COMMAND...]")
 @flag("enable-auth", BOOL, False, "give a new cluster the root password of the Pod's Secret")
 @connection_flags
 def run(call: Context) -> None:
@@ -72,7 +74,7 @@ def _require_variable(name: str) -> str:
     return value
 
 
-@command("certificates", "", "Create or renew the release's TLS Secrets", args_count=0)
+@POD.command("certificates", "", args_count=0)
 @flag("name", STRING, "", "the name of the StatefulSet")
 @flag("host", STRINGS, [], "a name or address of the members; repeatable")
 def certificates(call: Context) -> None:

@@ -4,6 +4,7 @@ from asyncio import CancelledError
 from pathlib import Path
 
 from kvorum.cli.kvorum.commands.member.list import cluster_document, format_cluster
+from kvorum.cli.kvorum.root import ROOT
 from kvorum.cli.kvorum.runner import (
     Operation,
     connection_flags,
@@ -11,7 +12,7 @@ from kvorum.cli.kvorum.runner import (
     run_operation,
     skip_check_flag,
 )
-from kvorum.cli.shared.cobra import Context, command, flag
+from kvorum.cli.shared.cobra import Context, flag
 from kvorum.cli.shared.interrupts import cleanup_on_signal
 from kvorum.cli.shared.pflag import PATH, STRINGS, UINT64
 from kvorum.client import ConnectDeadlineError
@@ -28,10 +29,9 @@ from kvorum.ops.recovery.survivor import read_survivors
 _LAST_STEP = "Verify the cluster: `kvorum doctor` with all endpoints must report no problem."
 
 
-@command(
+@ROOT.command(
     "recover-quorum",
     "",
-    "Recover from permanent quorum loss with the most up-to-date survivor",
     """\
 Without --data-dir it queries the running members and prints the next steps. It changes nothing.
 

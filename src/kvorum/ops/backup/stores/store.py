@@ -25,10 +25,10 @@ from kvorum.ops.backup.stores.errors import (
     temp_name,
     translate_store_errors,
 )
-from kvorum.ops.backup.stores.remote import RemoteStore
-from kvorum.ops.backup.stores.sftp import SftpStore
 from kvorum.ops.backup.stores.url import StoreUrl
 from kvorum.presence import is_directory
+lazy from kvorum.ops.backup.stores.remote import RemoteStore
+lazy from kvorum.ops.backup.stores.sftp import SftpStore
 
 READ_BYTES: Final = 1 << 20
 

@@ -3,7 +3,7 @@
 import pytest
 
 from kvorum.cli.kvorum.program import run
-from kvorum.cli.kvorum.runner import Outcome
+from kvorum.cli.kvorum.reporting import Outcome
 
 URL = "--peer-url=http://127.0.0.1:2380"
 

@@ -9,7 +9,7 @@ from pathlib import Path
 from typing import Any
 
 from kvorum.cli.kvorum.offline import offline
-from kvorum.cli.kvorum.runner import FORMS, Outcome, show_result
+from kvorum.cli.kvorum.reporting import FORMS, Outcome, show_result
 from kvorum.cli.shared.cobra import Context, flag
 from kvorum.cli.shared.exits import CommandError
 from kvorum.cli.shared.pflag import BOOL, PATH, STRING

@@ -12,8 +12,9 @@ from kvorum.cli.kvorum.commands.deploy.flags import (
     unit_flags,
     usage_errors,
 )
-from kvorum.cli.kvorum.runner import Outcome
-from kvorum.cli.shared.cobra import Context, command, flag
+from kvorum.cli.kvorum.reporting import Outcome
+from kvorum.cli.kvorum.root import DEPLOY
+from kvorum.cli.shared.cobra import Context, flag
 from kvorum.cli.shared.exits import CommandError
 from kvorum.cli.shared.pflag import BOOL, PATH, STRING
 from kvorum.cli.shared.stdio import write_error
@@ -53,10 +54,9 @@ _member_flags = flag_group(
 )
 
 
-@command(
+@DEPLOY.command(
     "etcd.service",
     "[NAME=ADDRESS...] [-- ETCD-FLAGS]",
-    "A systemd unit for a member of a new cluster",
     f"""\
 {_MEMBERS}
   kvorum deploy etcd.service m1=10.0.0.1 m2=10.0.0.2 m3=10.0.0.3 --file=/etc/systemd/system
@@ -93,10 +93,9 @@ def etcd_service(call: Context) -> None:
     )
 
 
-@command(
+@DEPLOY.command(
     "etcd.yaml",
     "[NAME=ADDRESS...] [-- ETCD-FLAGS]",
-    "A kubeadm-style static Pod for a member of a new cluster",
     f"""\
 {_MEMBERS}
 It uses kubeadm's certificates in /etc/kubernetes/pki/etcd.
@@ -127,10 +126,9 @@ def etcd_yaml(call: Context) -> None:
     )
 
 
-@command(
+@DEPLOY.command(
     "Containerfile",
     "",
-    "A Containerfile that builds a Kvorum image",
     f"""\
 Build it in the directory with Kvorum's release archive. kubeadm needs the name etcd, and the
 emulated version as the tag:

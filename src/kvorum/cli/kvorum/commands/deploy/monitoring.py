@@ -1,7 +1,8 @@
 """`kvorum deploy alerts.yaml` and `dashboard.json`."""
 
 from kvorum.cli.kvorum.commands.deploy.flags import emit_file, file_flags
-from kvorum.cli.shared.cobra import Context, command, flag
+from kvorum.cli.kvorum.root import DEPLOY
+from kvorum.cli.shared.cobra import Context, flag
 from kvorum.cli.shared.pflag import STRING
 from kvorum.ops.deploy.monitoring import JOBS, alerts_text, dashboard_text
 
@@ -13,10 +14,9 @@ _job_flag = flag(
 )
 
 
-@command(
+@DEPLOY.command(
     "alerts.yaml",
     "",
-    "Prometheus alerting rules",
     """\
 The rules cover Kvorum and stock etcd members. Each description gives a remediation.
 
@@ -31,12 +31,8 @@ def alerts(call: Context) -> None:
     emit_file(call, "alerts.yaml", alerts_text(call.get_str("job")), following=following)
 
 
-@command(
-    "dashboard.json",
-    "",
-    "A Grafana dashboard",
-    "Import it into Grafana and select the cluster there.",
-    args_count=0,
+@DEPLOY.command(
+    "dashboard.json", "", "Import it into Grafana and select the cluster there.", args_count=0
 )
 @flag("title", STRING, "etcd", "the dashboard's title  [default: etcd]")
 @_job_flag

@@ -7,6 +7,7 @@ from contextlib import nullcontext
 from kvorum.cli import die_of
 from kvorum.cli.kvorum.commands.keys.batch_report import BatchReport
 from kvorum.cli.kvorum.commands.keys.key_format import prefix_of
+from kvorum.cli.kvorum.root import KEYS
 from kvorum.cli.kvorum.runner import (
     Operation,
     client_flags,
@@ -14,7 +15,7 @@ from kvorum.cli.kvorum.runner import (
     dry_run_flag,
     run_operation,
 )
-from kvorum.cli.shared.cobra import Context, command, flag
+from kvorum.cli.shared.cobra import Context, flag
 from kvorum.cli.shared.interrupts import interrupt_event
 from kvorum.cli.shared.pflag import STRING
 from kvorum.cli.shared.stdio import escape, stdin, write
@@ -30,10 +31,9 @@ WRITE_BYTES = 1 << 16
 _LIMIT = f"{FILE_BYTES_MAX >> 20} MiB"
 
 
-@command(
+@KEYS.command(
     "export",
     "PREFIX",
-    "Print the keys with a prefix as JSON, for a later import",
     """\
 The keys are those of one revision, sorted, one on each line. Only bytes that are not UTF-8 become
 Base64. Keys with a lease belong to a running client, and are left out. "" selects all keys.
@@ -79,10 +79,9 @@ async def _export(operation: Operation) -> None:
         operation.report_progress(f"warning: an import takes at most {_LIMIT}; use longer prefixes")
 
 
-@command(
+@KEYS.command(
     "import",
     "FILE",
-    "Write the keys of an exported file",
     f"""\
 It creates and overwrites keys in batches, deletes none, and skips those that have a lease in the
 cluster. It checks the whole file first, which may have up to {_LIMIT}. - is standard input.

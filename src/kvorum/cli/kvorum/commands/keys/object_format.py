@@ -5,7 +5,8 @@ from collections.abc import Callable, Iterable, Iterator
 from typing import Any, Final
 
 from kvorum.cli.kvorum.commands.keys.key_format import diff_lines
-from kvorum.cli.kvorum.runner import FORMS, client_flags, report_progress
+from kvorum.cli.kvorum.reporting import FORMS, report_progress
+from kvorum.cli.kvorum.runner import client_flags
 from kvorum.cli.shared.cobra import Context, flag
 from kvorum.cli.shared.pflag import BOOL, STRING
 from kvorum.cli.shared.stdio import escape

@@ -25,14 +25,10 @@ from kvorum.cli.kvorum.commands.keys.store_flags import (
     store_flags,
     time_flag,
 )
-from kvorum.cli.kvorum.runner import (
-    Operation,
-    Outcome,
-    connection_flags,
-    dry_run_flag,
-    run_operation,
-)
-from kvorum.cli.shared.cobra import Context, command, flag
+from kvorum.cli.kvorum.reporting import Outcome
+from kvorum.cli.kvorum.root import KEYS
+from kvorum.cli.kvorum.runner import Operation, connection_flags, dry_run_flag, run_operation
+from kvorum.cli.shared.cobra import Context, flag
 from kvorum.cli.shared.exits import CommandError
 from kvorum.cli.shared.pflag import BOOL, INT64, STRING
 from kvorum.errors import ConfigError
@@ -68,10 +64,9 @@ from kvorum.proto.ranges import prefix_range
 ETCD_PREFIX = "/registry"
 
 
-@command(
+@KEYS.command(
     "undelete",
     "KEY",
-    "Restore deleted keys with their last values, or a Kubernetes namespace",
     f"""\
 It only creates missing keys, so it can be repeated. They return in one transaction, or in batches
 if they do not fit. If some remain missing, it says which and exits with 1.

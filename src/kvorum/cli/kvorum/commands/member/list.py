@@ -1,16 +1,17 @@
 """`kvorum member list`."""
 
-from kvorum.cli.kvorum.runner import Operation, Outcome, connection_flags, run_operation
+from kvorum.cli.kvorum.reporting import Outcome
+from kvorum.cli.kvorum.root import MEMBER
+from kvorum.cli.kvorum.runner import Operation, connection_flags, run_operation
 from kvorum.cli.kvorum.table import format_table
-from kvorum.cli.shared.cobra import Context, command
+from kvorum.cli.shared.cobra import Context
 from kvorum.cli.shared.exits import CommandError
 from kvorum.ops.cluster_status import ClusterView, MemberView, fetch_cluster_status
 
 
-@command(
+@MEMBER.command(
     "list",
     "",
-    "List the members with their live status, and any problems",
     "Every member is queried. The exit code is 1 if the cluster is unhealthy, and 4 if this\n"
     "machine cannot reach enough members to tell.",
     args_count=0,

@@ -11,7 +11,8 @@ from kvorum.cli.kvorum.commands.pki.flags import (
     show_files,
     translate_errors,
 )
-from kvorum.cli.shared.cobra import Context, command, flag
+from kvorum.cli.kvorum.root import PKI
+from kvorum.cli.shared.cobra import Context, flag
 from kvorum.cli.shared.exits import CommandError, Exit, bad_args
 from kvorum.cli.shared.pflag import BOOL, INT64
 from kvorum.presence import path_exists
@@ -49,12 +50,7 @@ class _Pair:
         return self.cert.with_suffix(".key")
 
 
-@command(
-    "issue",
-    "server|peer|client|proxy|kubeadm|apiserver [NAME[=HOST,...]...]",
-    "Issue certificates, each with a new private key",
-    _TEXT,
-)
+@PKI.command("issue", "server|peer|client|proxy|kubeadm|apiserver [NAME[=HOST,...]...]", _TEXT)
 @dir_flag
 @flag("days", INT64, 365, "validity in days  [default: 365]")
 @flag("overwrite", BOOL, False, "replace existing files")

@@ -10,7 +10,8 @@ from kvorum.cli.kvorum.commands.pki.flags import (
     show_certificates,
     translate_errors,
 )
-from kvorum.cli.shared.cobra import Context, command, flag
+from kvorum.cli.kvorum.root import PKI
+from kvorum.cli.shared.cobra import Context, flag
 from kvorum.cli.shared.exits import CommandError, Exit, bad_args
 from kvorum.cli.shared.pflag import INT64, PATH
 from kvorum.logs.logger import NO_LOG
@@ -28,10 +29,9 @@ CONNECT_S_MAX = 10.0
 CLIENT_PORT = 2379
 
 
-@command(
+@PKI.command(
     "show",
     "FILE|URL...",
-    "Show a certificate's subject, hosts, expiry and problems",
     """\
 The exit code is 1 if there is a problem: a certificate would be rejected, or its key does not match
 or is readable by other users.

@@ -1,8 +1,10 @@
 """`kvorum upgrade check`: the preflight checks of an upgrade or downgrade."""
 
 from kvorum.cli.kvorum.commands.upgrade.preflight import check_release
-from kvorum.cli.kvorum.runner import Operation, Outcome, connection_flags, run_operation
-from kvorum.cli.shared.cobra import Context, command, flag
+from kvorum.cli.kvorum.reporting import Outcome
+from kvorum.cli.kvorum.root import UPGRADE
+from kvorum.cli.kvorum.runner import Operation, connection_flags, run_operation
+from kvorum.cli.shared.cobra import Context, flag
 from kvorum.cli.shared.exits import CommandError
 from kvorum.cli.shared.pflag import STRING
 from kvorum.ops.cluster_status import fetch_cluster_status
@@ -15,10 +17,9 @@ from kvorum.proto.versions import parse_version
 to_flag = flag("to", STRING, "", "the target version, e.g. 3.6  [default: the next minor version]")
 
 
-@command(
+@UPGRADE.command(
     "check",
     "",
-    "Check whether the cluster is ready for an upgrade",
     """\
 It checks members, versions, flags and v2 data, and changes nothing. The exit code is 1 if a finding
 blocks the upgrade.

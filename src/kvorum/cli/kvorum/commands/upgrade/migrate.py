@@ -2,13 +2,14 @@
 
 from kvorum.cli.kvorum.commands.upgrade import rolling
 from kvorum.cli.kvorum.commands.upgrade.preflight import check_member
+from kvorum.cli.kvorum.root import ROOT
 from kvorum.cli.kvorum.runner import (
     Operation,
     connection_flags,
     dry_run_flag,
     skip_check_flag,
 )
-from kvorum.cli.shared.cobra import Context, command, flag
+from kvorum.cli.shared.cobra import Context, flag
 from kvorum.cli.shared.pflag import STRING
 from kvorum.ops.implementation import KVORUM, NAMES
 from kvorum.ops.unpatched_members import RBAC
@@ -16,10 +17,9 @@ from kvorum.ops.upgrade.migration import Migration
 from kvorum.ops.upgrade.stock_size import QUOTA
 
 
-@command(
+@ROOT.command(
     "migrate",
     "",
-    "Migrate a running cluster from stock etcd to Kvorum or back, one member at a time",
     """\
 The cluster keeps its version and its data. The command checks flags, certificates and v2 data,
 takes a backup, and then restarts each member with the other binary, the leader last. After each,

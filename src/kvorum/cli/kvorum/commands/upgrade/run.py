@@ -3,20 +3,20 @@
 from kvorum.cli.kvorum.commands.upgrade import rolling
 from kvorum.cli.kvorum.commands.upgrade.check import to_flag
 from kvorum.cli.kvorum.commands.upgrade.preflight import check_release
+from kvorum.cli.kvorum.root import UPGRADE
 from kvorum.cli.kvorum.runner import (
     Operation,
     connection_flags,
     dry_run_flag,
     skip_check_flag,
 )
-from kvorum.cli.shared.cobra import Context, command
+from kvorum.cli.shared.cobra import Context
 from kvorum.ops.upgrade.upgrade import Upgrade
 
 
-@command(
+@UPGRADE.command(
     "run",
     "",
-    "Upgrade the members one at a time, waiting for each to be healthy",
     """\
 It runs the checks of `kvorum upgrade check` and takes a backup. Then it names the next member:
 replace its binary and restart it on the same data directory. --restart-command does that with a
