@@ -5,12 +5,11 @@
 
 # Lazy, so that the flags in `options` load without the storage.
 lazy from kvorum.auth.authorizer import ANONYMOUS, AuthInfo, Authorizer
-lazy from kvorum.auth.passwords import PASSWORD_BYTES_MAX, hash_password
+lazy from kvorum.auth.passwords import hash_password
 lazy from kvorum.auth.store import ROOT, AuthStore
 
 __all__ = [
     "ANONYMOUS",
-    "PASSWORD_BYTES_MAX",
     "ROOT",
     "AuthInfo",
     "AuthStore",

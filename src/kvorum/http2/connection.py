@@ -210,6 +210,3 @@ class _WaitingRequest:
                 stream.receiver.data(bytes(body[at:end]), ended and end >= len(body))
         if stream.id in connection.streams and not (ended or stream.is_paused):
             connection.renew_window(stream)
-
-
-__all__ = ["Connection", "Limits"]

@@ -3,7 +3,6 @@
 `Lessor` holds all leases of a member.
 """
 
-from kvorum.lease.lease import Lease, LeaseCheckpoint, min_ttl_s
-from kvorum.lease.lessor import Lessor, LessorStatistics
+from kvorum.lease.lessor import Lessor
 
-__all__ = ["Lease", "LeaseCheckpoint", "Lessor", "LessorStatistics", "min_ttl_s"]
+__all__ = ["Lessor"]

@@ -576,22 +576,3 @@ def _ints(value: int | bytes) -> list[int]:
         number, offset = read_varint(value, offset)
         numbers.append(number)
     return numbers
-
-
-__all__ = [
-    "ConfChange",
-    "ConfChangeSingle",
-    "ConfChangeTransition",
-    "ConfChangeType",
-    "ConfChangeV2",
-    "ConfState",
-    "Entry",
-    "EntryCache",
-    "EntryType",
-    "HardState",
-    "Message",
-    "MessageType",
-    "Snapshot",
-    "SnapshotMetadata",
-    "decode_entry",
-]

@@ -4,7 +4,7 @@ It has no I/O, clock, threads or randomness of its own. `RawNode` takes ticks, m
 proposals and returns `Ready`; the module `ready` lists the driver's duties.
 """
 
-from kvorum.raft.config import APPEND_THREAD, APPLY_THREAD, NO_MEMBER, Config, Rng
+from kvorum.raft.config import APPEND_THREAD, APPLY_THREAD, Config
 from kvorum.raft.errors import (
     CompactedLogError,
     ConfChangeError,
@@ -22,17 +22,16 @@ from kvorum.raft.errors import (
 from kvorum.raft.membership import Configuration
 from kvorum.raft.progress import ProgressState
 from kvorum.raft.rawnode import RawNode
-from kvorum.raft.ready import ReadState, Ready, SoftState, StateRole
-from kvorum.raft.sizes import NO_LIMIT, limit_bytes
-from kvorum.raft.status import ProgressStatus, Status
-from kvorum.raft.storage import MemoryStorage, Storage
-from kvorum.raft.trace import Trace, TraceEvent, TraceKind
+from kvorum.raft.ready import Ready, SoftState, StateRole
+from kvorum.raft.sizes import NO_LIMIT
+from kvorum.raft.status import ProgressStatus
+from kvorum.raft.storage import MemoryStorage
+from kvorum.raft.trace import TraceEvent, TraceKind
 
 __all__ = [
     "APPEND_THREAD",
     "APPLY_THREAD",
     "NO_LIMIT",
-    "NO_MEMBER",
     "CompactedLogError",
     "ConfChangeError",
     "Config",
@@ -48,18 +47,12 @@ __all__ = [
     "ProposalDroppedError",
     "RaftError",
     "RawNode",
-    "ReadState",
     "Ready",
-    "Rng",
     "SnapshotOutOfDateError",
     "SnapshotTemporarilyUnavailableError",
     "SoftState",
     "StateRole",
-    "Status",
-    "Storage",
-    "Trace",
     "TraceEvent",
     "TraceKind",
     "UnavailableLogError",
-    "limit_bytes",
 ]

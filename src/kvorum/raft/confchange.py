@@ -176,16 +176,3 @@ def _apply(config: Configuration, changes: Iterable[ConfChangeSingle]) -> Config
         learners_next=frozenset(waiting),
         auto_leave=config.auto_leave,
     )
-
-
-__all__ = [
-    "changed",
-    "configuration_of",
-    "decode_change",
-    "encode_change",
-    "enter_joint",
-    "leave_joint",
-    "leaves_joint",
-    "refusal",
-    "simple",
-]

@@ -17,7 +17,8 @@ from kvorum.http2.connection import Connection
 from kvorum.http2.frames import PREFACE, Limits
 from kvorum.http2.pings import KeepAlive, PingPolicy
 from kvorum.proto.rpc_pb2 import LeaseKeepAliveRequest, RangeRequest, WatchRequest
-from kvorum.rpc.grpc.routing import Call, GrpcApp
+from kvorum.rpc.grpc.calls import Call
+from kvorum.rpc.grpc.routing import GrpcApp
 
 ECHO = "/t.T/Echo"
 FAIL = "/t.T/Fail"

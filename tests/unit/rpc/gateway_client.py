@@ -21,8 +21,9 @@ from kvorum.proto.rpc_pb2 import (
 )
 from kvorum.proto.versions import Version
 from kvorum.rpc.gateway.gateway import Gateway
+from kvorum.rpc.grpc.calls import Call
 from kvorum.rpc.grpc.frames import frame
-from kvorum.rpc.grpc.routing import Call, GrpcApp
+from kvorum.rpc.grpc.routing import GrpcApp
 from kvorum.rpc.http.access import Access
 from kvorum.rpc.http.messages import HttpRequest, HttpResponse
 from kvorum.rpc.listener import Listener, bind

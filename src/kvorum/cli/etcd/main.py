@@ -15,7 +15,8 @@ from pathlib import Path
 
 from kvorum.cli import die_of, die_of_interrupts, is_init
 from kvorum.cli.etcd.event_loop import run_loop
-from kvorum.cli.etcd.prepare import EXIT_ERROR, EXIT_OK, log_start_failure, prepare
+from kvorum.cli.etcd.flags import EXIT_ERROR, EXIT_OK
+from kvorum.cli.etcd.prepare import log_start_failure, prepare
 from kvorum.cli.etcd.process import notify_init_daemon, unblock_stderr
 from kvorum.embed import sd_notify
 from kvorum.embed.member import Member

@@ -8,7 +8,6 @@ from collections.abc import MutableMapping, Sequence
 
 from kvorum.cli.etcd.flags import (
     EXIT_ERROR,
-    EXIT_OK,
     Exit,
     ShadowedVariableError,
     load,
@@ -81,6 +80,3 @@ def _reason(error: BaseException) -> str:
     if isinstance(error, OSError) and error.strerror and error.filename:
         return f"{error.filename}: {error.strerror[0].lower()}{error.strerror[1:]}"
     return describe_error(error)
-
-
-__all__ = ["EXIT_ERROR", "EXIT_OK", "log_start_failure", "prepare"]

@@ -271,6 +271,3 @@ _KINDS: Final = {
 def _mismatch(value: Any, go_type: str, shown: str = "") -> JsonError:
     shown = shown or _KINDS[type(value)]
     return JsonError(f"json: cannot unmarshal {shown} into Go value of type {go_type}")
-
-
-__all__ = ["TOO_DEEP", "JsonError", "Number", "parse_first", "read_message"]

@@ -302,6 +302,3 @@ def _skip_space(text: str, at: int) -> int:
     match = _skip(text, at)
     assert match is not None
     return match.end()
-
-
-__all__ = ["read_message"]

@@ -11,8 +11,6 @@ from kvorum.http2.streams import Receiver, RequestHandler, Stream
 from kvorum.logs.logger import Logger
 from kvorum.rpc.grpc.auth import CallersMethods, OpenStream
 from kvorum.rpc.grpc.calls import (
-    Call,
-    CallHandler,
     CallServer,
     SettledMethod,
     StreamCall,
@@ -22,7 +20,7 @@ from kvorum.rpc.grpc.calls import (
 )
 from kvorum.rpc.grpc.counted import counted_stream, counted_unary
 from kvorum.rpc.grpc.learners import LearnerGuard
-from kvorum.rpc.grpc.metadata import CallHead, Metadata, head_of
+from kvorum.rpc.grpc.metadata import CallHead, head_of
 from kvorum.rpc.grpc.responses import status_block, trailers_only_block
 from kvorum.rpc.grpc.tracing import TracedStreamCall, TracedUnaryCall, Tracer, traced_unary
 from kvorum.rpc.grpc.unary import UnaryCall
@@ -227,6 +225,3 @@ class _Ignored:
 
     def cancelled(self) -> None:
         return
-
-
-__all__ = ["Call", "CallHandler", "GrpcApp", "Metadata", "StreamMethods", "UnaryMethods"]

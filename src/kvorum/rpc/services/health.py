@@ -15,8 +15,9 @@ from kvorum.proto.health_pb2 import (
     HealthListRequest,
     HealthListResponse,
 )
+from kvorum.rpc.grpc.calls import Call
 from kvorum.rpc.grpc.frames import frame
-from kvorum.rpc.grpc.routing import Call, StreamMethods, UnaryMethods
+from kvorum.rpc.grpc.routing import StreamMethods, UnaryMethods
 from kvorum.server.interfaces.clients import ServingStatusSource
 
 SERVICE = ""

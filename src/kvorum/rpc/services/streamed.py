@@ -7,7 +7,7 @@ from typing import Any
 from kvorum.errors import Code, CorruptionError, StatusError, WireError
 from kvorum.logs.logger import Logger
 from kvorum.proto.alarms import damage_status
-from kvorum.rpc.grpc.routing import Call
+from kvorum.rpc.grpc.calls import Call
 from kvorum.server.interfaces.coroutines import cancel_and_forget
 
 

@@ -9,7 +9,8 @@ from collections.abc import Sequence
 
 from kvorum.errors import WireError
 from kvorum.proto.rpc_pb2 import WatchRequest
-from kvorum.rpc.grpc.routing import Call, StreamMethods
+from kvorum.rpc.grpc.calls import Call
+from kvorum.rpc.grpc.routing import StreamMethods
 from kvorum.rpc.services.watch_batches import Batcher
 from kvorum.server.interfaces.clients import WatchServer
 

@@ -10,7 +10,7 @@ from collections.abc import Callable, Sequence
 from functools import partial
 from typing import Final
 
-from kvorum.rpc.grpc.routing import Call
+from kvorum.rpc.grpc.calls import Call
 
 INTERVAL_S: Final = 0.1
 BATCH_BYTES_MAX: Final = 64 << 10

@@ -199,6 +199,3 @@ class Compactor:
         took = duration_text((self._clock_ns() - started_ns) / NS_PER_S)
         log.info(f"completed auto {rule.mode} compaction", **fields, took=took)
         rule.done(target)
-
-
-__all__ = ["PERIODIC", "REVISION", "ByRevision", "Compactor", "Periodic", "Retention", "rule_of"]

@@ -295,11 +295,3 @@ class CheckRound:
             await self._check()
         except WireError as error:
             self._log.warn("failed to check hash KV", error=error)
-
-
-__all__ = [
-    "CheckRound",
-    "CorruptionChecker",
-    "InconsistentError",
-    "PeerHash",
-]

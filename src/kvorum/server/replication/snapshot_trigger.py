@@ -207,6 +207,3 @@ class SnapshotTrigger:
         if snapshot_index > storage.snapshot().metadata.index:
             storage.create_snapshot(snapshot_index, self.conf_state, None)
         storage.compact(index)
-
-
-__all__: Final = ["SnapshotTrigger"]

@@ -9,14 +9,8 @@ import pytest
 
 from kvorum.errors import CompactedError, FutureRevisionError, WireError
 from kvorum.logs.logger import Event, Level, Logger
-from kvorum.server.maintenance.compactor import (
-    PERIODIC,
-    REVISION,
-    Compactor,
-    Periodic,
-    Retention,
-    rule_of,
-)
+from kvorum.mvcc.retention import PERIODIC, REVISION, Retention
+from kvorum.server.maintenance.compactor import Compactor, Periodic, rule_of
 from tests.support.server.members import put_many, running
 from tests.support.waiting import async_wait_until
 
