@@ -38,7 +38,7 @@ A Pod's new image is checked and pulled first, with crictl. --dry-run pulls noth
 if it could not check an image, or the files of a member that it would restart on another machine.
 
 To resume, run the same command again. To roll back, pass the other --to. With --local, both first
-see to a member that the interrupted run has left down.
+start a member that the interrupted run has left down.
 
   kvorum migrate --dry-run
   kvorum migrate --local
