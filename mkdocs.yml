@@ -65,6 +65,7 @@ nav:
           - operate/nospace.md
           - operate/corrupt-alarm.md
           - operate/replace-member.md
+          - operate/damaged-member.md
           - operate/recover-quorum.md
           - operate/restore-cluster.md
           - operate/restore-under-kubernetes.md
@@ -133,6 +134,7 @@ nav:
       - program/guide.md
       - program/testing.md
       - program/client.md
+      - program/json-gateway.md
       - program/embedding.md
       - program/from-python-etcd3.md
       - repository/examples/README.md

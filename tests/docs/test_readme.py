@@ -7,7 +7,6 @@ import pytest
 
 from tests.support.cases import for_each
 from tests.support.programs import run_python
-from tests.support.servers import start_server
 
 ROOT = Path(__file__).parents[2]
 GUIDES = [ROOT / "CONTRIBUTING.md", ROOT / "tests" / "README.md"]
@@ -18,17 +17,15 @@ INTERNALS = sorted((ROOT / "docs" / "internals").glob("*.md"))
 @pytest.mark.slow
 def test_the_programs_of_the_readme_and_the_embedding_page_run(tmp_path: Path) -> None:
     text = "".join((ROOT / page).read_text() for page in ("README.md", "docs/program/embedding.md"))
-    client, test, embedding = re.findall(r"```python\n(.*?)```", text, re.DOTALL)
-    with start_server() as server:
-        assert output_of(client, tmp_path, ETCDCTL_ENDPOINTS=server.client_url) == "hello\n"
+    test, embedding = re.findall(r"```python\n(.*?)```", text, re.DOTALL)
     assert output_of(embedding, tmp_path) == "hello\n"
     (tmp_path / "test_readme.py").write_text(test)
     done = run_python("-m", "pytest", "--basetemp=tmp", "test_readme.py", cwd=tmp_path)
     assert "1 passed" in done.stdout, done.stdout
 
 
-def output_of(program: str, tmp_path: Path, **variables: str) -> str:
-    done = run_python("-W", "error", "-c", program, cwd=tmp_path, env=variables)
+def output_of(program: str, tmp_path: Path) -> str:
+    done = run_python("-W", "error", "-c", program, cwd=tmp_path)
     assert done.returncode == 0, done.stderr
     return done.stdout
 

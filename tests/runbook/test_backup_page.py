@@ -48,7 +48,7 @@ def test_backup_and_recovery_pages(operator: Operator) -> None:
     with segment.open("r+b") as wal:
         wal.seek(wal.read(1 << 16).index(b"first"))
         wal.write(b"F")
-    operator.open("operate/rescue.md", "Rescue a damaged last copy")
+    operator.open("operate/rescue.md", "If the WAL is damaged")
     operator.run(code=1)
     operator.run()
 
@@ -106,9 +106,11 @@ def restore_the_cluster(operator: Operator) -> None:
     cluster = operator.cluster
     operator.open("operate/restore-cluster.md", "Restore a cluster")
     operator.run()
+    from_store = (operator.home / "restored").rename(operator.home / "from-store")
+    operator.run()  # from the snapshot file instead
     start = operator.pending.pop(0)
     for member in cluster.members:
-        (operator.home / "restored" / member.name).rename(member.data_dir)
+        (from_store / member.name).rename(member.data_dir)
     cluster.members.clear()
     cluster.advertised.clear()
     for number in "123":

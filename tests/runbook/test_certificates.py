@@ -72,6 +72,17 @@ def test_C1_C2_C4_T8_five_commands_secure_a_cluster(kind: str, operator: Operato
 
 
 @pytest.mark.extended
+def test_members_start_with_the_optional_flags_of_the_page(operator: Operator) -> None:
+    flags = re.findall(r"^\| `(--\S+)` \|", (DOCS / "operate/mtls.md").read_text(), re.MULTILINE)
+    last_flag = "--peer-cert-allowed-hostname=localhost"
+    appended = " ".join([last_flag, *flags])
+    operator.places[last_flag] = appended.replace("/var/log/etcd/", f"{operator.home}/$NAME-")
+    secure_a_cluster(operator)
+    assert '"health":"true"' in shell(operator, "curl -sS http://10.0.0.2:2381/health")
+    assert (operator.home / "m2-audit.log").exists()
+
+
+@pytest.mark.extended
 def test_leaked_keys_of_a_member_and_of_the_ca_are_replaced(operator: Operator) -> None:
     secure_a_cluster(operator)
     operator.open("operate/revoke-certificate.md", "A member's key")

@@ -86,6 +86,22 @@ def test_damaged_member_is_replaced_under_load(tmp_path, role):
 
 
 @pytest.mark.extended
+def test_manual_replaces_a_damaged_member_on_its_own_machine(operator):
+    cluster = operator.cluster
+    operator.start_cluster()
+    fill(cluster.members)
+    damage(cluster.members[2], 20)
+    operator.open("operate/damaged-member.md", "Replace a damaged member")
+    operator.run(code=FAILED)
+    cluster.stop(2)
+    operator.run(on="m3")
+    replacement = operator.begin()
+    new = operator.start_printed_member(replacement, "m3")
+    operator.finish(replacement)
+    assert values_in([cluster.members[new].client_url]) == VALUES
+
+
+@pytest.mark.extended
 def test_member_is_replaced_while_another_is_damaged_too(tmp_path):
     with start_cluster() as cluster, background_runs(tmp_path) as begin:
         fill(cluster.members)

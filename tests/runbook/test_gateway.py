@@ -22,7 +22,7 @@ from tests.support.servers import Server, start_server
 pytestmark = pytest.mark.skipif(shutil.which("curl") is None, reason="no curl")
 
 CURL = ("curl", "--silent", "--show-error", "--http1.1", "-L")
-QUICKSTART_PAGE = Path(__file__).parents[2] / "docs/start/quickstart.md"
+GATEWAY_PAGE = Path(__file__).parents[2] / "docs/program/json-gateway.md"
 
 
 def curl(server: Server, path: str, body: str) -> dict[str, Any]:
@@ -45,11 +45,11 @@ def test_T5_gateway_puts_gets_and_deletes(server: Server) -> None:
     assert "kvs" not in curl(server, "/v3/kv/range", '{"key": "Zm9v"}')
 
 
-def test_T5_quickstart_curl_commands_print_documented_output(server: Server) -> None:
-    """Each `$ curl …/v3/…` of docs/start/quickstart.md prints the output shown there."""
+def test_T5_manuals_curl_commands_print_documented_output(server: Server) -> None:
+    """Each `$ curl …/v3/…` of docs/program/json-gateway.md prints the output shown there."""
     shown = re.findall(
         r"^\$ curl (http://127\.0\.0\.1:2379/v3/\S+) -d '(.*)'\n(\{.*\})$",
-        QUICKSTART_PAGE.read_text(),
+        GATEWAY_PAGE.read_text(),
         re.MULTILINE,
     )
     assert len(shown) == 2

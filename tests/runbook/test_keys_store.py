@@ -254,7 +254,7 @@ def test_long_search_shows_its_progress(site, monkeypatch):
     assert sum(line.startswith("  read back to 20") for line in lines) == SEGMENTS
 
 
-def test_manual_and_readme_restore_from_backups(operator):
+def test_manual_restores_from_backups(operator):
     operator.start_cluster(size=1)
     (store := operator.home / "backups").mkdir()
     target = operator.cluster.targets[0]
@@ -289,8 +289,6 @@ def test_manual_and_readme_restore_from_backups(operator):
         stored_now()
         calls.compact(calls.revision())
         operator.open("operate/restore-namespace.md", "Restore a Kubernetes namespace")
-        operator.run_rest()
-        operator.open("../README.md", "Undo a deletion of days ago")
         operator.run_rest()
         calls.delete_call(DeleteRangeRequest(key=b"/registry/secrets/shop/login"))  # as if cut off
         flags = "--namespace=shop", f"--store={store}", f"--endpoints={target}"

@@ -51,6 +51,8 @@ def test_clusters_page(operator: Operator) -> None:
     assert cluster.members[added].wait_exit() == 0
 
     cluster.wait_open_to_changes()
+    operator.open("operate/add-member.md", "Scale by several members")
+    operator.run()
     operator.open("operate/add-member.md", "Add a learner with etcdctl")
     output = operator.run()
     variables = re.findall(r'ETCD_(\w+)="(.*)"', output)

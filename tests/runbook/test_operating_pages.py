@@ -14,11 +14,10 @@ from kvorum.proto.rpc_pb2 import DeleteRangeRequest
 from tests.support.calls import Calls
 from tests.support.certificates import Certificates
 from tests.support.cluster import Cluster
-from tests.support.commands import DOCS, shell_blocks
+from tests.support.commands import DOCS
 from tests.support.make_up import read_welcome, run_up
 from tests.support.ops_cli import DEADLINE_S, answer_of
 from tests.support.params import extended
-from tests.support.programs import run_program
 from tests.support.runbook.manual_operator import Operator
 from tests.support.servers import free_port, start_server
 from tests.support.waiting import wait_until
@@ -50,7 +49,7 @@ def exceed_quota(cluster: Cluster) -> None:
             calls.put(b"/logs/large", bytes(QUOTA_BYTES - 3_000_000))
 
 
-def test_keys_and_troubleshooting_pages_and_readme(operator: Operator, shell_path: str) -> None:
+def test_keys_and_doctor_pages(operator: Operator) -> None:
     cluster = operator.cluster
     operator.start_cluster()
     for value in ("first", "second", "third"):
@@ -72,10 +71,6 @@ def test_keys_and_troubleshooting_pages_and_readme(operator: Operator, shell_pat
         assert calls.get(b"/config/app").kvs[0].value == b"first"
     operator.open("operate/export-keys.md", "Export and import keys")
     operator.run_rest()
-
-    env = {"PATH": shell_path, "ETCDCTL_ENDPOINTS": ",".join(cluster.endpoints)}
-    readme = "".join(shell_blocks("../README.md"))
-    run_program("sh", "-exc", readme, cwd=operator.home, env=env, input="", check=True)
 
     cluster.stop(2)
     operator.open("operate/doctor.md", "Check a cluster's health")
@@ -112,38 +107,44 @@ def test_proxies_page(operator: Operator) -> None:
     use_proxy(23791, "started gRPC proxy")
 
 
-def test_local_cluster_of_the_readme_and_the_quickstart(
-    operator: Operator, shell_path: str
-) -> None:
+def test_quickstart_ends_with_an_undone_deletion(operator: Operator, shell_path: str) -> None:
     ports = [free_port() for _ in range(6)]
     for shown, port in zip((2379, 22379, 32379), ports, strict=False):
         operator.places[f"127.0.0.1:{shown}"] = f"127.0.0.1:{port}"
     operator.variables["ETCDCTL_ENDPOINTS"] = f"127.0.0.1:{ports[0]}"
-    (operator.home / ".venv").mkdir()
-    (operator.home / ".venv" / "bin").symlink_to(shell_path.partition(os.pathsep)[0])
+    keep_programs_in_venv(operator, shell_path)
     with run_up(operator.home / ".kvorum", ports) as up:
         read_welcome(up)
-        operator.open("../README.md", "Kvorum")
+        operator.open("start/quickstart.md", "Write a key")
+        operator.run()
+        operator.run()
+        watch = operator.begin()
+        watch.wait_for("hello\n")
+        watch.process.send_signal(signal.SIGINT)
+        operator.finish(watch, code=128 + signal.SIGINT)
+        operator.open("start/quickstart.md", "Make a member fail")
         operator.run_rest()
-        operator.open("start/quickstart.md", "Local cluster")
+        operator.open("start/quickstart.md", "Take a backup")
+        operator.run_rest()
+        operator.open("start/quickstart.md", "Delete the key, and undo that")
         operator.run_rest()
 
 
-def test_quickstart_and_console_pages(operator: Operator, shell_path: str) -> None:
-    operator.open("start/quickstart.md", "Single member")
-    start = operator.pending.pop()
-    operator.check_log(start, operator.start_member(start.text))
-    operator.use_endpoints(1)
+def keep_programs_in_venv(operator: Operator, shell_path: str) -> None:
+    """As after `make up`: they are found only once the page has changed the PATH."""
     programs, _, operator.variables["PATH"] = shell_path.partition(os.pathsep)
     (operator.home / ".venv").mkdir()
     (operator.home / ".venv" / "bin").symlink_to(programs)
-    operator.open("start/quickstart.md", "Quick start")
-    operator.run()
-    operator.run()
-    watch = operator.begin()
-    watch.wait_for("hello\n")
-    watch.process.send_signal(signal.SIGINT)
-    operator.finish(watch, code=128 + signal.SIGINT)
+
+
+def test_single_member_readme_and_console(operator: Operator, shell_path: str) -> None:
+    operator.open("operate/bootstrap.md", "Single member")
+    start = operator.pending.pop()
+    operator.check_log(start, operator.start_member(start.text))
+    operator.use_endpoints(1)
+    keep_programs_in_venv(operator, shell_path)
+    operator.open("../README.md", "Run and test it")
+    operator.run_rest()
 
     address = f"127.0.0.1:{free_port()}"  # another test may have the default port
     operator.places |= {LISTEN: address, "console --": f"console --listen={address} --"}
