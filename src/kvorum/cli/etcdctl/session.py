@@ -7,7 +7,6 @@ from collections.abc import Awaitable, Callable
 from contextvars import ContextVar
 from dataclasses import dataclass
 
-from kvorum.cli.etcdctl.connection_errors import describe_attempt
 from kvorum.cli.etcdctl.display import Display, display_of
 from kvorum.cli.shared.cobra import Context
 from kvorum.cli.shared.connection import (
@@ -24,6 +23,7 @@ from kvorum.client import Client, Failure, describe
 from kvorum.errors import NoLeaderError, WireError
 from kvorum.garbage import collecting_garbage
 from kvorum.version import ETCD_VERSION
+lazy from kvorum.cli.etcdctl.connection_errors import describe_attempt
 
 Body = Callable[["Session"], Awaitable[None]]
 """The part of a command that runs with a client."""

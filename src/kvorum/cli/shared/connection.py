@@ -3,15 +3,15 @@
 from collections.abc import Callable
 
 from kvorum.cli.shared.exits import CommandError, Exit, bad_args
-from kvorum.cli.shared.passwords import prompt_password
 from kvorum.cli.shared.settings import Settings, tls_options
 from kvorum.cli.shared.stdio import write_error
 from kvorum.client import Client, ClientOptions, Failure
-from kvorum.client.calls.srv import LookupFailedError, client_endpoints
 from kvorum.client.options import RECEIVE_BYTES_MAX, SEND_BYTES_MAX
 from kvorum.errors import ConfigError
 from kvorum.golang.quote import quote
+lazy from kvorum.cli.shared.passwords import prompt_password
 lazy from kvorum.client.calls.http import http_connection
+lazy from kvorum.client.calls.srv import LookupFailedError, client_endpoints
 
 DIAL_TIMEOUT_S_UNSET = 20.0
 """For --dial-timeout=0. Source: grpc-go, the minimum time of a connection attempt."""
