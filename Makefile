@@ -304,7 +304,7 @@ $(BUNDLE)/wheel: $(TOOLCHAIN)/.done $(SOURCES)
 		PGO_TRAINING=tools/pgo_training.py $(CURDIR)/$(TOOLCHAIN)/bin/python -m hatchling build --target wheel
 	mv $(BUNDLE)/source/dist $@
 
-$(ARCHIVE): $(BUNDLE)/wheel tools/bundle.py tools/notices.txt
+$(ARCHIVE): $(BUNDLE)/wheel tools/bundle.py tools/bytecode.py tools/notices.txt
 	$(PACK)
 
 # What debian:13-slim contains, but from Debian's packages: so no build and no test needs a

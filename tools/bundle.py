@@ -35,7 +35,8 @@ GLIBC = re.compile(r"(lib(c|m|dl|rt|util|pthread|resolv)|ld-linux.*)\.so\.\d")
 UNUSED = (
     *("test", "idlelib", "tkinter", "turtle*", "ensurepip", "pydoc_data", "venv", "curses"),
     *("config-3*", "site-packages", "__pycache__", "_test*", "_ctypes_test*", "xx*", "_xx*"),
-    *("_tkinter*", "_curses*", "readline*", "sampling"),
+    *("_tkinter*", "_curses*", "readline*", "sampling", "_remote_debugging*"),
+    *("sqlite3", "_sqlite3*", "bz2.py", "_bz2*", "lzma.py", "_lzma*"),
 )
 """In the standard library. Without `readline`, nothing in the archive is under the plain GPL."""
 AWS_SERVICES = {"s3", "sts", "sso", "sso-oidc", "signin"}
@@ -210,9 +211,8 @@ def build(wheel: Path, directory: Path, extras: list[str], work: Path) -> Path:
     shutil.copy(lock.ROOT / "LICENSE", root)
     shutil.copy(lock.ROOT / "tools/notices.txt", root / "licenses/BUNDLED.txt")
     add_commands(root, site)
-    # Unchecked: the bytecode stays valid when a copy changes the times of the files.
-    flags = ["-q", "-j0", "--invalidation-mode=unchecked-hash", "-s", root, "-p", PREFIX]
-    run(root / "libexec" / PYTHON, "-I", "-B", "-m", "compileall", *flags, root / "lib")
+    flags = ["-I", "-B", "-X", "no_debug_ranges"]
+    run(root / "libexec" / PYTHON, *flags, lock.ROOT / "tools/bytecode.py", root, PREFIX)
     if "compiled" not in run(root / "etcd", "--version"):
         sys.exit(f"{wheel} is not the compiled wheel for {PYTHON}")
     directory.mkdir(exist_ok=True)

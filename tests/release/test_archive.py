@@ -10,7 +10,14 @@ from contextlib import ExitStack, closing
 import pytest
 from tools.gen_notices import BUNDLED, COMPLETE
 
+from kvorum.cli.etcd.proxy_commands import ROOT as ETCD
+from kvorum.cli.etcdctl.root import ROOT as ETCDCTL
+from kvorum.cli.etcdutl.root import ROOT as ETCDUTL
+from kvorum.cli.kvorum.root import ROOT as KVORUM
+from kvorum.cli.shared.cobra import find
+from kvorum.cli.shared.helptext import help_of
 from tests.support.network.namespace import Namespace, why_not
+from tests.support.programs import run_program, run_python
 from tests.support.release.containers import NOBODY, Container, minimal_root, require_archive
 from tests.support.stock import require_stock_36
 
@@ -58,16 +65,54 @@ def test_elf_files_need_glibc_2_28_at_most_and_no_path_of_the_build(unpacked):
 def test_each_component_is_listed_with_its_license(unpacked):
     _, *rows = (unpacked / "COMPONENTS.txt").read_text().splitlines()
     names = {row.split()[0] for row in rows}
-    assert names >= {"kvorum", "python", "openssl", "uvloop", "s3fs", "starlette"}
+    assert names >= {"kvorum", "python", "openssl", "zstd", "uvloop", "s3fs", "starlette"}
     assert sum(" wheel " in row for row in rows) == len([*unpacked.rglob("*.dist-info")])
     texts = {path.parent.name for path in unpacked.glob("licenses/*/*")}
-    assert names - texts <= {"libsqlite"}  # in the public domain
+    assert names <= texts
     assert len([*unpacked.glob("licenses/aiohttp/**/vendor/llhttp/LICENSE")]) == 1
-    assert "libuv" in (unpacked / "licenses/BUNDLED.txt").read_text()
+    notices = (unpacked / "licenses/BUNDLED.txt").read_text()
+    (python,) = unpacked.glob("lib/python*")
+    for text in ("libuv", "HACL*", "qsbr.c", "Version 3, 29 June 2007", f"=={python.name[6:]}\n"):
+        assert text in notices
     for wheel in unpacked.rglob("*.dist-info/WHEEL"):
         name = wheel.parent.name.partition("-")[0].replace("_", "-")
         is_pure = "none-any" in wheel.read_text()
         assert is_pure or name in {*BUNDLED, *COMPLETE}, "see tools/gen_notices.py"
+
+
+def test_no_library_is_left_that_nothing_loads(unpacked):
+    libraries = {path.name.partition(".")[0] for path in unpacked.glob("lib/*.so*")}
+    python = {"libcrypto", "libexpat", "libffi", "libmpdec", "libssl", "libuuid", "libz", "libzstd"}
+    assert libraries == {*python, "libgcc_s", "libstdc++"}
+
+
+def test_member_loads_no_docstring_annotation_or_unused_library(unpacked):
+    program = """
+import sys, kvorum.cli.etcd.main, kvorum.tls.contexts, kvorum.tls.pem as pem
+print(repr(pem.__doc__), pem.read_chain.__annotations__)
+print(*(name for name in sys.modules if name.endswith((".python_message", ".ssh", "_zstd"))))
+"""
+    shown = subprocess.check_output([unpacked / "libexec/python3", "-c", program], text=True)
+    assert shown == "'' {}\n\n"
+
+
+@pytest.mark.parametrize("root", [ETCD, ETCDCTL, ETCDUTL, KVORUM], ids=lambda root: root.name)
+def test_each_help_is_that_of_the_source(root, unpacked, monkeypatch):
+    def paths(command, *path):
+        yield from [path] if path or root is not ETCD else []
+        for name in getattr(command, "names", ()):
+            yield from paths(command.child(name), *path, name)
+
+    monkeypatch.setenv("COLUMNS", "80")
+    for path in paths(root):
+        shown = subprocess.check_output([unpacked / root.name, *path, "--help"], text=True)
+        assert shown == help_of(root, find(root, path))
+
+
+def test_help_of_the_server_is_that_of_the_source(unpacked):
+    shown = run_program(unpacked / "etcd", "--help", check=True)
+    wanted = run_python("-m", "kvorum.cli.etcd", "--help", check=True)
+    assert (shown.stdout, shown.stderr) == (wanted.stdout, wanted.stderr)
 
 
 def test_bin_shadows_no_other_command(unpacked):
