@@ -202,12 +202,12 @@ publish: .stock/helm/.done  ## push the images in dist/ and the chart to REGISTR
 
 ##@ Benchmarks
 
-figures: $(VENV)/.interop .stock/3.6/.done .stock/3.7/.done $(ARCHIVE)  ## measure the README's figures, and rewrite the tables (PREVIOUS=PATH/etcd; RUNS= for others)
+figures: $(VENV)/.interop .stock/3.6/.done $(ARCHIVE)  ## measure the published figures, and rewrite their tables (40 minutes; RUNS=, ROUNDS=, PREVIOUS=PATH/etcd)
 	rm -rf build/archive && mkdir build/archive
 	tar -xzf $(ARCHIVE) -C build/archive --strip-components=1
-	$(BIN)/python -m bench.figures --archive=build/archive/etcd $(if $(PREVIOUS),--previous="$(PREVIOUS)") $(RUNS)
+	$(BIN)/python -m bench.figures --archive=build/archive/etcd $(if $(PREVIOUS),--previous="$(PREVIOUS)") $(if $(ROUNDS),--rounds=$(ROUNDS)) $(RUNS)
 
-bench: $(VENV)/.dev .stock/3.6/.done .stock/3.7/.done $(COMPILED_DIR)  ## three members under Kubernetes' load, beside stock (10 minutes; needs Go)
+bench: $(VENV)/.dev .stock/3.6/.done .stock/3.7/.done $(COMPILED_DIR)  ## three members under Kubernetes' load, beside stock (12 minutes; needs Go)
 	$(BIN)/python -m bench.production $(BENCH)
 
 bench-single: $(VENV)/.interop .stock/3.5/.done $(BUILD)  ## one member under synthetic loads, beside stock 3.5 (an hour; needs Go)

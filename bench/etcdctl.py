@@ -2,7 +2,8 @@
 
     python -m bench.etcdctl [NAME[=COMMAND]...]
 
-The servers are those of `bench.production`. Each stands for the `etcdctl` beside its `etcd`.
+The servers are those of `bench.production`. Each stands for the `etcdctl` beside its `etcd`, and
+Kvorum also for its `kvorum --help`. Ratios refer to the first server that has the command.
 """
 
 import argparse
@@ -15,6 +16,7 @@ import time
 from tests.support.servers import start_server
 
 from bench.arguments import ROOT, commands_of, run
+from bench.facts import release_of
 from bench.loadgen import LoadError
 from bench.results import Figures
 from bench.rounds import add_round_flags, run_rounds
@@ -22,25 +24,24 @@ from bench.secured import secured
 
 LINES = {
     "get": "get key",
+    "get -w json": "get key -w json",
     "put": "put key value",
-    "member list": "member list",
     "endpoint health": "endpoint health",
-    "del": "del other",
 }
 
 
-def measure(etcd: str, flags: str, suffix: str = "") -> Figures:
-    figures = {}
-    for name, line in LINES.items():
-        command = shlex.split(f"{etcd}ctl {flags} {line}")
-        started_s = time.perf_counter()
-        process = subprocess.Popen(command, stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL)
-        _, process.returncode, usage = os.wait4(process.pid, 0)
-        if process.returncode:
-            raise LoadError(f"{shlex.join(command)} failed")
-        figures[f"{name}{suffix}: time, ms"] = (time.perf_counter() - started_s) * 1e3
-        figures[f"{name}{suffix}: CPU, ms"] = (usage.ru_utime + usage.ru_stime) * 1e3
-    return figures
+def timed(name: str, line: str) -> Figures:
+    started_s = time.perf_counter()
+    output = dict.fromkeys(("stdout", "stderr"), subprocess.DEVNULL)
+    env = os.environ | {"PYTHONDONTWRITEBYTECODE": ""}  # as installed
+    process = subprocess.Popen(shlex.split(line), env=env, **output)
+    _, process.returncode, usage = os.wait4(process.pid, 0)
+    if process.returncode:
+        raise LoadError(f"{line} failed")
+    return {
+        f"{name}: time, ms": (time.perf_counter() - started_s) * 1e3,
+        f"{name}: CPU, ms": (usage.ru_utime + usage.ru_stime) * 1e3,
+    }
 
 
 def main() -> None:
@@ -61,13 +62,19 @@ def main() -> None:
     ):
         files = shlex.join(f"--{name}={path}" for name, path in tls.client_flags)
 
-        def measure_both(etcd: str) -> Figures:
-            figures = measure(etcd, f"--endpoints={plain.target}")
-            return figures | measure(
-                etcd, f"--endpoints=https://{secure.target} {files}", " with mTLS"
-            )
+        is_kvorum = {name: release_of(etcd).startswith("Kvorum") for name, etcd in commands.items()}
 
-        run_rounds(commands, chosen, lambda names: {n: measure_both(commands[n]) for n in names})
+        def measure(server: str) -> Figures:
+            etcd, figures = commands[server], {}
+            for name, line in LINES.items():
+                figures |= timed(name, f"{etcd}ctl --endpoints={plain.target} {line}")
+            flags = f"--endpoints=https://{secure.target} {files}"
+            figures |= timed("get with mTLS", f"{etcd}ctl {flags} get key")
+            if is_kvorum[server]:
+                figures |= timed("kvorum --help", f"{etcd.removesuffix('etcd')}kvorum --help")
+            return figures
+
+        run_rounds(commands, chosen, lambda names: {name: measure(name) for name in names})
 
 
 if __name__ == "__main__":

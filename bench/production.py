@@ -122,7 +122,8 @@ def measure_round(
             members.let_first_lead()
         for one in chosen.loads:
             turns: dict[str, list[Figures]] = {name: [] for name in commands}
-            for count in range(chosen.turns):
+            turns_count = chosen.turns if one.rate else chosen.saturated_turns or chosen.turns
+            for count in range(turns_count):
                 for name in list(commands)[:: -1 if count % 2 else 1]:
                     turns[name].append(turn(clusters[name], one, chosen.seconds))
             for name, own in turns.items():
@@ -148,6 +149,8 @@ def main() -> None:
     add("--loads", type=Load.parse_all, default="96@100,96@500,96,960", help=about)
     about = "of each server, with each load, in a round (default: %(default)s)"
     add("--turns", type=between(1, 1000), default=2, help=about)
+    about = "the same with a closed loop, whose rate drifts most (default: as --turns)"
+    add("--saturated-turns", type=between(1, 1000), help=about)
     add("--failover", action=argparse.BooleanOptionalAction, default=True)
     add_load_flags(parser, seconds=2, round_trip_ms=2)
     compare_together(parser, measure_round, fsync_ms=2)

@@ -12,8 +12,10 @@ import re
 import tempfile
 import time
 import urllib.request
+from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor, wait
-from contextlib import suppress
+from contextlib import ExitStack, contextmanager, suppress
+from itertools import product
 from pathlib import Path
 
 from tests.support.certificates import Certificates
@@ -21,16 +23,16 @@ from tests.support.servers import Server, free_port, is_healthy
 from tests.support.waiting import wait_until
 
 from bench.arguments import SERVERS, between, run
-from bench.loadgen import load
+from bench.loadgen import build, load
 from bench.members import ALL, cpu_us, new_server
 from bench.results import Figures
-from bench.rounds import compare
+from bench.rounds import compare_together
 
 STREAMS = "3 RangeStreams"
 PHASES: dict[str, dict[str, object]] = {
     "creates": {"phase": "create", "clients": 48},
     "3 lists in pages of 10,000": {"phase": "list", "clients": 3, "limit": 10_000},
-    "6 lists in pages of 500": {"phase": "list", "clients": 6, "limit": 500},
+    "3 lists in pages of 500": {"phase": "list", "clients": 3, "limit": 500},
     "3 unpaged lists": {"phase": "list", "clients": 3},
     STREAMS: {"phase": "stream", "clients": 3},
     "3 watches from revision 1": {"phase": "watch", "clients": 3},
@@ -39,7 +41,7 @@ SAMPLE_S = 0.05
 QUIET_S, SLOW_FSYNC_S = 3, 0.02
 
 
-def wait_for_quiet_disk(directory: str) -> None:
+def wait_for_quiet_disk(directory: Path) -> None:
     """Wait until no fsync has been slow for `QUIET_S`.
 
     A VM's disk stalls after the previous phase has freed gigabytes of files or memory.
@@ -75,10 +77,10 @@ def cpu_s(server: Server) -> tuple[float, float]:
     return cpu_us(server)[ALL] / 1e6, times.children_user + times.children_system
 
 
-def run_phase(program: Path, server: Server, flags: dict[str, object]) -> Figures:
+def run_phase(server: Server, flags: dict[str, object]) -> Figures:
     peak_mib, before = 0.0, cpu_s(server)
     with ThreadPoolExecutor(1) as pool:
-        running = pool.submit(load, program, "relist", server.target, **flags)
+        running = pool.submit(load, build(), "relist", server.target, **flags)
         while not running.done():
             wait([running], SAMPLE_S)
             peak_mib = max(peak_mib, anonymous_mib(server.pids()))
@@ -94,29 +96,41 @@ def run_phase(program: Path, server: Server, flags: dict[str, object]) -> Figure
     }
 
 
-def measure(
-    program: Path, command: str, certs: Certificates, chosen: argparse.Namespace
-) -> Figures:
+@contextmanager
+def member(command: str, certs: Certificates) -> Iterator[Server]:
     with tempfile.TemporaryDirectory(prefix="kvorum-bench-") as directory:
-        port, figures = free_port(), {}
+        port = free_port()
         flags = [f"--cert-file={certs.peer.cert}", f"--key-file={certs.peer.key}"]
         flags += [f"--trusted-ca-file={certs.ca}", f"--listen-metrics-urls=http://127.0.0.1:{port}"]
         flags += ["--snapshot-count=10000", f"--quota-backend-bytes={8 * 2**30}"]
         server = new_server(command, directory, client_schemes=("https",), extra_flags=flags)
-        tls = {"cacert": certs.ca, "cert": certs.client.cert, "key": certs.client.key}
         server.start()
         try:
             wait_until(lambda: is_healthy(port), server.log_text)
-            with urllib.request.urlopen(f"{server.peer_url}/version", timeout=10) as response:
-                has_streams = json.load(response)["etcdserver"].startswith("3.7")
-            for name, phase in PHASES.items():
-                if has_streams or name != STREAMS:
-                    wait_for_quiet_disk(directory)
-                    found = run_phase(program, server, {**phase, **tls, "total": chosen.pods})
-                    figures |= {f"{name}: {figure}": value for figure, value in found.items()}
+            yield server
         finally:
             server.kill9()
-        return figures
+
+
+def has_streams(server: Server) -> bool:
+    with urllib.request.urlopen(f"{server.peer_url}/version", timeout=10) as response:
+        return bool(json.load(response)["etcdserver"].startswith("3.7"))
+
+
+def measure_round(
+    commands: dict[str, str], certs: Certificates, chosen: argparse.Namespace
+) -> dict[str, Figures]:
+    """The servers take each phase in turn, so that the machine has little time to drift."""
+    flags = {"cacert": certs.ca, "cert": certs.client.cert, "key": certs.client.key}
+    found: dict[str, Figures] = {name: {} for name in commands}
+    with ExitStack() as stack:
+        servers = {name: stack.enter_context(member(one, certs)) for name, one in commands.items()}
+        for (title, phase), (name, server) in product(PHASES.items(), servers.items()):
+            if title != STREAMS or has_streams(server):
+                wait_for_quiet_disk(server.data_dir.parent)
+                figures = run_phase(server, phase | flags | {"total": chosen.pods})
+                found[name] |= {f"{title}: {figure}": value for figure, value in figures.items()}
+    return found
 
 
 def main() -> None:
@@ -124,7 +138,7 @@ def main() -> None:
     default = ["stock 3.6", "stock 3.7", f"compiled={SERVERS['compiled']} --emulated-version=3.7"]
     parser.add_argument("servers", nargs="*", default=default)
     parser.add_argument("--pods", type=between(1, 1_000_000), default=150_000)
-    compare(parser, measure)
+    compare_together(parser, measure_round)
 
 
 if __name__ == "__main__":

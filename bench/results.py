@@ -73,7 +73,13 @@ class Result:
             return replace(ratio, low=0) if ratio.high < 1 else None
         return ratio
 
-    def table(self, figures: Sequence[str] = ()) -> str:
+    def quotient(self, server: str, baseline: str, figure: str) -> float | None:
+        """Return the ratio of the only round."""
+        (own,), (other,) = self.values(server, figure), self.values(baseline, figure)
+        is_known = all(isinstance(one, float) and 0 < one < math.inf for one in (own, other))
+        return own / other if is_known and server != baseline else None
+
+    def table(self, figures: Sequence[str] = (), *, with_quotients: bool = True) -> str:
         """Return each server's values, and its ratios to the first server that has the figure."""
         figures, servers = figures or self.figures, list(self.releases)
         baselines = [
@@ -83,9 +89,14 @@ class Result:
         columns = [["", *figures]]
         for name in servers:
             columns.append([self.title(name), *(self.summary(name, one) for one in figures)])
-            ratios = [self.ratio(name, *pair) for pair in zip(baselines, figures, strict=True)]
+            pairs = list(zip(baselines, figures, strict=True))
+            ratios = [self.ratio(name, *pair) for pair in pairs]
             if any(ratios):
                 columns.append(["ratio (95% CI)", *(str(ratio or "") for ratio in ratios)])
+            elif with_quotients and len(self.rounds) == 1:
+                quotients = [self.quotient(name, *pair) for pair in pairs]
+                if any(quotients):
+                    columns.append(["ratio", *(number(one) if one else "" for one in quotients)])
         return markdown(zip(*columns, strict=True))
 
     def title(self, server: str) -> str:

@@ -6,7 +6,7 @@ A member of stock 3.6 has that much data, which compresses to a quarter, and the
 stores it encrypted. A key and a namespace are deleted, compacted, and undeleted.
 
 Then the smallest store gets a day of generated segments, with 18 writes a second. They are searched
-in the directory, and in an S3 bucket that answers each request after 30 ms.
+and restored in the directory, and in an S3 bucket that answers each request after 30 ms.
 """
 
 import asyncio
@@ -186,6 +186,19 @@ def main() -> None:
                 search = *undelete, KEYS[1].decode(), f"--lineage={backup.lineage}", "--dry-run"
                 measure("one key, a day ago", *search, f"--store={store}")
                 measure("the same from S3", *search, "--store=s3://backups")
+                restore = (
+                    *KVORUM,
+                    "restore",
+                    f"--age-identity={identity}",
+                    f"--backup={backup.directory}",
+                )
+                measure("a restore", *restore, f"--store={store}", f"--save-snapshot={name}/local")
+                measure(
+                    "the same from S3",
+                    *restore,
+                    "--store=s3://backups",
+                    f"--save-snapshot={name}/s3",
+                )
 
 
 if __name__ == "__main__":

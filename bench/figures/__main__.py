@@ -3,6 +3,7 @@
     python -m bench.figures --archive PATH/etcd [--previous PATH/etcd] [NAME...]
 
 Without --archive, nothing is measured: the pages are written from the existing result files.
+The last line names the runs that have no result of this version.
 """
 
 import argparse
@@ -13,18 +14,20 @@ import sys
 import time
 from pathlib import Path
 
-from bench.arguments import ROOT, SERVERS, commands_of, run
+from bench.arguments import ROOT, ROUNDS, SERVERS, commands_of, run
 from bench.facts import busy_cores, release_of
 from bench.figures import tables
 from bench.figures.runs import (
     ARCHIVE,
     PREVIOUS,
     PURE,
-    README_RUNS,
     REGRESSION_RUNS,
     RESULTS,
     RUNS,
     STOCK,
+    UNTIMED_RUNS,
+    is_measured,
+    read,
 )
 from bench.loadgen import LoadError
 from bench.results import Result
@@ -54,11 +57,13 @@ def checked_programs(chosen: argparse.Namespace, parser: argparse.ArgumentParser
     return programs | {"stock": SERVERS[STOCK]}
 
 
-def measure(name: str, programs: dict[str, str]) -> Result | None:
+def measure(name: str, programs: dict[str, str], rounds: int | None) -> Result | None:
     """Run a benchmark. Only if it succeeds is its result file replaced, and its result returned."""
     module, *words = (word.format_map(programs) for word in shlex.split(RUNS[name]))
     if PREVIOUS in programs and name in REGRESSION_RUNS:
         words.append(f"{PREVIOUS}={programs[PREVIOUS]}")
+    if rounds:
+        words.append(f"--rounds={rounds}")
     environment = os.environ | {"KVORUM_TEST_SERVER": programs[ARCHIVE]}
     UNPUBLISHED.mkdir(parents=True, exist_ok=True)
     path = UNPUBLISHED / f"{name}.json"
@@ -76,21 +81,29 @@ def measure(name: str, programs: dict[str, str]) -> Result | None:
     return result
 
 
-def measure_all(names: list[str], programs: dict[str, str]) -> list[str]:
+def measure_all(names: list[str], programs: dict[str, str], rounds: int | None = None) -> list[str]:
     """Return the runs that have failed."""
-    if (busy := busy_cores()) > BUSY_CORES_MAX:
+    if {*names} - UNTIMED_RUNS and (busy := busy_cores()) > BUSY_CORES_MAX:
         raise LoadError(f"the machine is not idle: {busy:.1f} cores are in use")
     failed, summary = [], []
     for name in names:
         print(f"\n=== {name}", flush=True)
         started_s = time.monotonic()
-        if result := measure(name, programs):
+        if result := measure(name, programs, rounds):
             summary.append(f"{name}: {(time.monotonic() - started_s) / 60:.1f} min")
             summary += [f"  {line}" for line in tables.regressions(result)]
         else:
             failed.append(name)
     print("\n=== summary", *summary, sep="\n")
     return failed
+
+
+def outdated_runs() -> list[str]:
+    def is_current(name: str) -> bool:
+        releases = read(name).releases.values() if is_measured(name) else ()
+        return any(release.startswith(f"Kvorum {__version__},") for release in releases)
+
+    return [name for name in RUNS if not is_current(name)]
 
 
 def main() -> None:
@@ -101,20 +114,22 @@ def main() -> None:
         description=__doc__,
         formatter_class=argparse.RawDescriptionHelpFormatter,
     )
-    about = f"of {', '.join(RUNS)} (default: the README's, which are the first {len(README_RUNS)})"
+    about = f"of {', '.join(RUNS)} (default: all)"
     parser.add_argument("names", nargs="*", metavar="NAME", help=about)
     parser.add_argument("--archive", type=Path, help="the etcd of this version's archive")
     about = "the etcd of the previous release's archive, to report regressions"
     parser.add_argument("--previous", type=Path, help=about)
+    parser.add_argument("--rounds", type=ROUNDS, help="in place of each run's own number")
     chosen, failed = parser.parse_args(), []
     if chosen.archive:
-        chosen.names = chosen.names or list(README_RUNS)
-        failed = measure_all(chosen.names, checked_programs(chosen, parser))
-    elif chosen.names or chosen.previous:
+        chosen.names = chosen.names or list(RUNS)
+        failed = measure_all(chosen.names, checked_programs(chosen, parser), chosen.rounds)
+    elif chosen.names or chosen.previous or chosen.rounds:
         parser.error("a measurement needs --archive")
     for page in tables.PAGES:
         page.write_text(tables.filled(page))
     draw_ratios(tables.headline_ratios(), tables.headline_axis(), tables.headline(), tables.CHART)
+    print(f"to renew for {__version__}: {', '.join(outdated_runs()) or 'nothing'}")
     if failed:
         raise LoadError(f"failed, and left with their earlier results: {', '.join(failed)}")
 

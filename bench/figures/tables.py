@@ -1,13 +1,12 @@
 """The tables that pages have between `<!-- figures: NAME -->` and `<!-- end -->`."""
 
-import math
 import os
 import re
 import statistics
 from pathlib import Path
 
 from bench.arguments import ROOT
-from bench.figures.runs import ARCHIVE, PREVIOUS, PURE, README_RUNS, RESULTS, STOCK, read
+from bench.figures.runs import ARCHIVE, PREVIOUS, README_RUNS, RESULTS, STOCK, is_measured, read
 from bench.ratios import Ratio, number
 from bench.results import Result, markdown
 
@@ -19,123 +18,82 @@ PAGES = [
     if BLOCK.search(page.read_text())
 ]
 
+SATURATED, CROWDED = "saturated: ", "saturated, 960 clients: "
 HEADLINE = {
-    "throughput (higher is better), requests/s": ("production", "saturated: requests/s"),
-    "write p50 at 100 requests/s, ms": ("production", "100 requests/s: write p50, ms"),
-    "write p50 at 500 requests/s, ms": ("production", "500 requests/s: write p50, ms"),
-    "write p99 at 500 requests/s, ms": ("production", "500 requests/s: write p99, ms"),
-    "CPU per request at 500 requests/s, µs": ("production", "500 requests/s: CPU per request, µs"),
-    "memory at 500 requests/s, MiB": ("production", "500 requests/s: resident memory, MiB"),
-    "longest call when the leader is killed, ms": ("production", "failover: longest call, ms"),
-    "2,000 clients served after a restart, s": ("restart", "restart: all served, s"),
-    "etcdctl get, ms": ("etcdctl", "get: time, ms"),
-    "etcdctl del, ms": ("etcdctl", "del: time, ms"),
-}
-README_ROWS = {
-    "Requests per second, at most": ("production", "saturated: requests/s"),
+    "Requests per second from 96 clients": ("production", f"{SATURATED}requests/s"),
+    "Requests per second from 960 clients": ("production", f"{CROWDED}requests/s"),
+    "CPU per request with 96 clients, µs": ("production", f"{SATURATED}CPU per request, µs"),
+    "Write p50 at 100 requests/s, ms": ("production", "100 requests/s: write p50, ms"),
     "Write p99 at 500 requests/s, ms": ("production", "500 requests/s: write p99, ms"),
     "Longest call when the leader is killed, ms": ("production", "failover: longest call, ms"),
-    "Time to serve 2,000 clients after a restart, s": ("restart", "restart: all served, s"),
     "Memory of a member at 500 requests/s, MiB": (
         "production",
         "500 requests/s: resident memory, MiB",
     ),
     "Run time of `etcdctl get`, ms": ("etcdctl", "get: time, ms"),
 }
+"""The rows of the README's table and chart: a run, and one of its figures."""
 WORDS = {
+    SATURATED: "saturated, 96 clients: ",
     "put1:": "puts by 1 client:",
     "put100:": "puts by 100 clients:",
     "get: throughput": "gets by 100 clients: throughput",
-    "auth: throughput": "puts by 100 clients with RBAC: throughput",
-    "auth: logins,": "repeated logins: throughput,",
     "handshake:": "TLS handshakes:",
-    "lease:": "leases:",
-    "watchers: own-key p99": "a key for each watcher: event p99",
-    "watchers: one-prefix p99": "one prefix for all watchers: event p99",
-    "watchers: peak": "peak",
-    "limited:": "restart with a CPU limit:",
     "pause:": "paused follower:",
     "overload: puts applied": "overload: time for which puts are still applied",
     "overload:": "overload of puts:",
     "flood:": "flood of gets:",
     "kubernetes:3000-8000 B:": "Kubernetes, Pods of 3 to 8 kB:",
-    "kubernetes:4000-6000 B:": "Kubernetes, Pods of 4 to 6 kB:",
 }
 """The start of a figure's name in a result file → what a table shows in its place."""
-_VARIANT = r"saturated: requests/s|500.*: (requests/s|write p\d+,|CPU per)|100.*: write p50,"
-_CROWD = r"all served|turns/s|leases (lost|neither)|offered,|served /"
+_VARIANT = r"saturated: (requests/s|CPU per)|500.*: (write p\d+,|CPU per)"
 ROWS = {
     "production": (
-        r"saturated: (requests/s|longest|cores)|CPU per|memory|write p\d+,|failover"
+        r"saturated.*: (requests/s|longest|cores)|CPU per|memory|write p\d+,|failover"
         r"|requests/s: (read p50|write p50 at)"
     ),
-    "restart": f"{_CROWD}|CPU of the members|memory|elections|peer",
-    "etcdctl": "^(get|put|del).*time",
-    "loopback": _VARIANT,
+    "etcdctl": "^(?!kvorum).*time",
+    "pure": _VARIANT,
     "slow-fsync": _VARIANT,
-    "slow-network": _VARIANT,
-    "crowd": f"^(?!overload).*({_CROWD}|renewals/s)",
+    "crowd": "all served|turns/s|leases (lost|neither)|renewals/s|restart: (CPU of the mem|peak)",
     "overload": "capacity,|served /|applied after|leases (lost|neither)",
     "relist": "time|memory|renewal",
-    "single": r"put1: p50|^(?!put1:).*/s$|memory",
-    "rsa": "throughput",
-    "watchers": "p99|peak memory",
+    "single": r"put1: p50|^(?!put1:).*/s$",
 }
 """By run: a pattern for the figures in its table. The other runs show all."""
+STEADY_RUNS = {"relist", "size"}
+"""Their figures are sums of much work, or seeded, so that a single round's ratio is shown."""
+SURVEY_ROWS = 12
 CAPACITY_SHARE, WRITE_SHARE = 0.4, 0.6
 KUBERNETES_SPACE = {500: ("1.5 GB", "4 GiB"), 2000: ("2.1 GB", "6 GiB"), 5000: ("3.3 GB", "8 GiB")}
 """By the number of nodes: the estimated database, and its quota."""
 
 
-def headline_ratios() -> dict[str, dict[str, Ratio | None]]:
-    """Return the ratios to stock, by build and row."""
+def headline_ratios() -> dict[str, Ratio | None]:
     return {
-        read("production").title(build): {
-            label.rpartition(", ")[0]: read(name).ratio(build, STOCK, figure)
-            for label, (name, figure) in HEADLINE.items()
-        }
-        for build in (ARCHIVE, PURE)
+        label.replace("`", "").rsplit(", ", 1)[0]: read(name).ratio(ARCHIVE, STOCK, figure)
+        for label, (name, figure) in HEADLINE.items()
     }
 
 
 def headline_axis() -> str:
-    return f"ratio to {read('production').title(STOCK).lower()}, with its 95% confidence interval"
+    own, stock = map(read("production").title, (ARCHIVE, STOCK))
+    return f"ratio of {own}, to {stock.lower()}, with its 95% confidence interval"
 
 
-def readme() -> str:
-    servers = (STOCK, ARCHIVE, PURE)
-    rows = [["", *map(read("production").title, servers)]]
-    for label, (name, figure) in README_ROWS.items():
-        rows.append([label, *(median_or_span(read(name), one, figure) for one in servers)])
+def headline() -> str:
+    rows = [["", *map(read("production").title, (STOCK, ARCHIVE)), "ratio (95% CI)"]]
+    for label, (name, figure) in HEADLINE.items():
+        result = read(name)
+        medians = (result.summary(server, figure) for server in (STOCK, ARCHIVE))
+        rows.append([label, *medians, str(result.ratio(ARCHIVE, STOCK, figure) or "")])
     return markdown(rows)
-
-
-def median_or_span(result: Result, server: str, figure: str) -> str:
-    """Return the median, or the range of the rounds if some have timed out."""
-    values = result.values(server, figure)
-    if None in values or math.inf not in values or min(values) == math.inf:
-        return result.summary(server, figure)
-    return f"{result.text(min(values))} to {result.text(math.inf)}"
 
 
 def in_words(table: str) -> str:
     for name, words in WORDS.items():
         table = table.replace(f"\n| {name}", f"\n| {words}")
     return table
-
-
-def headline() -> str:
-    """Return the chart's ratios as text."""
-    title = read("production").title
-    rows = [["", title(STOCK), *(f"{title(build)}: ratio" for build in (ARCHIVE, PURE))]]
-    for label, (name, figure) in HEADLINE.items():
-        result = read(name)
-        cells = [
-            str(result.ratio(build, STOCK, figure) or f"none: {result.summary(build, figure)}")
-            for build in (ARCHIVE, PURE)
-        ]
-        rows.append([label, result.summary(STOCK, figure), *cells])
-    return markdown(rows)
 
 
 def shown_figures(name: str) -> list[str]:
@@ -160,16 +118,16 @@ def regressions(result: Result) -> list[str]:
 
 
 def cores() -> str:
-    result, counts = read("production"), (2, 3, 8)
+    result, counts = read("production"), (2, 3, 4, 8)
+    if f"{CROWDED}requests/s" not in result.figures:
+        return not_measured("production")
     rows = [["Requests/s, computed", "µs per request", *(f"{count} cores" for count in counts)]]
-    for server, busiest, limit in (
-        (ARCHIVE, "thread", "the event loop"),
-        (ARCHIVE, "member", "if its other threads always held the GIL"),
-        (PURE, "thread", "the event loop"),
-        (STOCK, "member", "if it scales perfectly"),
+    for server, part, limit in (
+        (ARCHIVE, "leader's event loop", "the event loop"),
+        (ARCHIVE, "leader", "if its other threads always held the GIL"),
+        (STOCK, "leader", "if it scales perfectly"),
     ):
-        figure = f"saturated: CPU of the busiest {busiest}, µs"
-        cost_us = statistics.median(result.values(server, figure))
+        cost_us = statistics.median(result.values(server, f"{CROWDED}CPU of the {part}, µs"))
         rates = [round(1e6 * (count if server == STOCK else 1) / cost_us, -2) for count in counts]
         rows.append([f"{result.title(server)}: {limit}", *map(number, (cost_us, *rates))])
     return markdown(rows)
@@ -177,7 +135,7 @@ def cores() -> str:
 
 def capacity() -> str:
     """The inputs are those that the page states."""
-    measured = statistics.median(read("production").values(ARCHIVE, "saturated: requests/s"))
+    measured = statistics.median(read("production").values(ARCHIVE, f"{SATURATED}requests/s"))
     rate = round(CAPACITY_SHARE * measured, -2)
     rows = [["Nodes", "Writes/s", "Requests/s", "Of the capacity", "Database", "Quota"]]
     for nodes, space in KUBERNETES_SPACE.items():
@@ -189,14 +147,16 @@ def capacity() -> str:
     return f"{claim} They served {number(measured)} in the benchmark.\n\n{markdown(rows)}"
 
 
-def sizes() -> str:
-    """The writes are seeded, so a size needs no further rounds for its ratio."""
-    result = read("size")
-    rows = [["", result.title(STOCK), result.title(ARCHIVE), "ratio"]]
-    for figure in result.figures:
-        stock, own = (statistics.median(result.values(one, figure)) for one in (STOCK, ARCHIVE))
-        rows.append([figure, *map(number, (stock, own, own / stock))])
-    return markdown(rows)
+def survey() -> str:
+    """Return the geometric mean, and the cells with the highest ratios."""
+    result = read("survey")
+    ratios = {figure: result.quotient(ARCHIVE, STOCK, figure) for figure in result.figures}
+    mean, cheaper = statistics.geometric_mean(ratios.values()), sum(r < 1 for r in ratios.values())
+    worst = sorted(ratios, key=ratios.get, reverse=True)[:SURVEY_ROWS]
+    return (
+        f"The {len(ratios)} ratios have a **geometric mean of {number(mean)}**, and {cheaper} are"
+        f" below 1. These are the highest:\n\n{result.table(worst)}"
+    )
 
 
 def cpu_of(result: Result) -> str:
@@ -205,16 +165,25 @@ def cpu_of(result: Result) -> str:
     return " ".join(model.split())
 
 
+def not_measured(name: str) -> str:
+    return f"Not measured yet: run `make figures RUNS={name}`."
+
+
 def of_run(name: str, page: Path) -> str:
-    result = read(name)
-    table = sizes() if name == "size" else result.table(shown_figures(name))
+    if not is_measured(name):
+        return not_measured(name)
+    result, is_steady = read(name), name in STEADY_RUNS
+    if name == "survey":
+        table = survey()
+    else:
+        table = result.table(shown_figures(name), with_quotients=is_steady)
     rounds = f"Medians of {len(result.rounds)} rounds" if result.rounds[1:] else "One round"
     link = os.path.relpath(RESULTS / f"{name}.json", page.parent)
     source = f"[{rounds}]({link}), on {cpu_of(result)}."
     return f"{in_words(table)}\n\n{source} To renew: `make figures RUNS={name}`"
 
 
-DERIVED = {"readme": readme, "cores": cores, "capacity": capacity}
+DERIVED = {"readme": headline, "cores": cores, "capacity": capacity}
 """The tables that are computed from the README's runs."""
 
 

@@ -33,6 +33,7 @@ def new_parser() -> argparse.ArgumentParser:
     parser = argparse.ArgumentParser(prog="python -m bench.survey", description=__doc__)
     parser.add_argument("server", nargs="?", default="pure")
     parser.add_argument("--only", default="", metavar="REGEX", help="cells whose name matches")
+    parser.add_argument("--mean", action="store_true", help="only the geometric mean's cells")
     parser.add_argument("--list", action="store_true", help="name the cells, and run none")
     parser.add_argument(
         "--limit",
@@ -82,7 +83,7 @@ def is_over(costs: Costs, limit: float) -> bool:
 def main() -> None:
     parser = new_parser()
     chosen = parser.parse_args()
-    cells = select(chosen.only, parser)
+    cells = [cell for cell in select(chosen.only, parser) if cell.is_in_mean or not chosen.mean]
     if chosen.list:
         print("\n".join(f"{cell.name:40} {cell.kind:8} {cell.description}" for cell in cells))
         return

@@ -7,18 +7,22 @@ from random import Random
 
 import pytest
 from bench.figures import __main__ as figures
-from bench.figures import tables
+from bench.figures import runs, tables
 from bench.figures.runs import ARCHIVE, PREVIOUS, README_RUNS, RESULTS, RUNS, STOCK, read
 from bench.ratios import ROUNDS_MIN, median_ratio
 from bench.results import Result
 
+from kvorum import __version__
+
 REGENERATE = "run `python -m bench.figures`"
+MEASURED = list(filter(runs.is_measured, RUNS))
 BENCHMARK = """
 import argparse, json, pathlib
 
 parser = argparse.ArgumentParser()
 parser.add_argument("--json", type=pathlib.Path)
 parser.add_argument("--rounds")
+parser.add_argument("--rows")
 parser.add_argument("servers", nargs="*")
 chosen = parser.parse_args()
 names = [server.partition("=")[0] for server in chosen.servers]
@@ -44,11 +48,11 @@ def test_chart_is_that_of_the_result_files():
     assert tables.headline() in html.unescape(tables.CHART.read_text()), REGENERATE
 
 
-def test_each_run_has_one_result_file_and_one_table():
+def test_each_run_has_one_table_and_each_result_file_a_run():
     shown = [name for page in tables.PAGES for _, name, _ in tables.BLOCK.findall(page.read_text())]
     assert sorted(shown) == sorted([*RUNS, *tables.DERIVED])
-    assert {path.stem for path in RESULTS.iterdir()} == {*RUNS}
-    assert all(map(tables.shown_figures, RUNS))
+    assert {path.stem for path in RESULTS.iterdir()} == {*MEASURED}
+    assert all(map(tables.shown_figures, MEASURED))
 
 
 @pytest.mark.parametrize(
@@ -116,7 +120,7 @@ def test_higher_share_of_the_capacity_is_no_regression():
 
 
 def test_only_stock_and_one_release_are_published():
-    for name in RUNS:
+    for name in MEASURED:
         result = read(name)
         assert {*result.releases} & {STOCK, "stock"}, name
         assert PREVIOUS not in {*result.releases, *chain(*result.rounds)}, name
@@ -129,23 +133,30 @@ def test_run_reports_a_regression_without_publishing_the_previous_release(
     """The benchmark is a stand-in, in which each server is faster than the one before it."""
     (tmp_path / "bench").mkdir()
     (tmp_path / "bench" / "__init__.py").touch()
-    (tmp_path / "bench" / "idle.py").write_text(BENCHMARK)
+    (tmp_path / "bench" / "crowd.py").write_text(BENCHMARK)
     monkeypatch.setattr(figures, "ROOT", tmp_path)
     monkeypatch.setattr(figures, "RESULTS", tmp_path)
     monkeypatch.setattr(figures, "UNPUBLISHED", tmp_path / "build")
     monkeypatch.setattr(figures, "busy_cores", lambda: 0)
     programs = {ARCHIVE: "new"} | ({PREVIOUS: "old"} if has_previous else {})
-    assert figures.measure_all(["idle"], programs) == []
+    assert figures.measure_all(["crowd"], programs) == []
     assert ("worse than the previous release: time, s" in capsys.readouterr().out) == has_previous
-    published = Result.read(tmp_path / "idle.json")
+    published = Result.read(tmp_path / "crowd.json")
     assert [*published.releases] == [STOCK, ARCHIVE]
     assert published.rounds == [{STOCK: {"time, s": 9.0}, ARCHIVE: {"time, s": 8.0}}]
 
 
-def test_readme_shows_the_range_of_rounds_that_include_a_timeout():
-    result = result_of(some=[40.0, 26.6, math.inf], none=[1.0, 2.0, 9.0], all=[math.inf] * 3)
-    cells = [tables.median_or_span(result, name, "time, s") for name in result.releases]
-    assert cells == ["26.6 to over 50", "2.00", "over 50"]
+def test_single_round_has_a_ratio_without_an_interval():
+    assert result_of(stock=[10.0], mine=[4.0]).table().endswith("| time, s | 10.0 | 4.00 | 0.40 |")
+    assert result_of("lost", stock=[10], mine=[4]).table().endswith("| lost | 10 | 4 |")
+    assert result_of(stock=[math.inf], mine=[4.0]).table().endswith("| over 50 | 4.00 |")
+
+
+def test_run_of_another_release_or_without_a_result_is_to_be_renewed(tmp_path, monkeypatch):
+    monkeypatch.setattr(runs, "RESULTS", tmp_path)
+    Result({ARCHIVE: f"Kvorum {__version__}, compiled"}).write(tmp_path / "crowd.json")
+    Result({ARCHIVE: "Kvorum 0.1.0, compiled"}).write(tmp_path / "relist.json")
+    assert figures.outdated_runs() == [name for name in RUNS if name != "crowd"]
 
 
 def test_no_median_hides_a_lost_lease():
