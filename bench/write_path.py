@@ -80,7 +80,8 @@ def run_member(path: Path) -> None:
 
     trace(Node, "tick", flush)
     trace(Node, "propose", lambda _, data: record("proposed", [data]))
-    trace(ProposalQueue, "add", lambda _, data: record("queued", [data]))
+    for method in ("add", "add_forwarded"):
+        trace(ProposalQueue, method, lambda _, data, *__: record("queued", [data]))
     trace(RawNode, "propose_batch", lambda _, batch: record("appended", batch))
     trace(
         Wal,
