@@ -77,8 +77,8 @@ _RARE = {
     "mvcc-2": [
         (
             "mvcc/watch/hub.py",
-            "self._fall_behind(watcher, revision)",
-            "self._fall_behind(watcher, revision + 1)",
+            "in missed:\n            self._fall_behind(watcher, revision)",
+            "in missed:\n            self._fall_behind(watcher, revision + 1)",
         )
     ],
     # A follower installs a snapshot during a physical compaction, whose caller is never woken.
