@@ -42,8 +42,11 @@ def read_heads(
             return store.read_head(f"{backup.directory}/{segment.name}", HEAD_BYTES)
         return b""
 
-    counts = dict.fromkeys(OBJECT_STORES, READS_MAX) | {"sftp": sftp_logins}
-    ahead, running = counts.get(store.url.partition("://")[0]), deque[Future[bytes]]()
+    ahead, running = 0, deque[Future[bytes]]()
+    if isinstance(store, SftpStore):
+        ahead = sftp_logins
+    elif isinstance(store, RemoteStore) and store.url.partition("://")[0] in OBJECT_STORES:
+        ahead = READS_MAX
     for segment in segments:
         if not ahead:
             yield b""

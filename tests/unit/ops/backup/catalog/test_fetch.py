@@ -77,3 +77,11 @@ def test_damaged_segment_is_named_after_the_sound_ones(store):
     assert next(contents) == b"a"
     with pytest.raises(CorruptionError, match="backup/2"):
         next(contents)
+
+
+@pytest.mark.parametrize("name", ["s3", "gs", "memory"])
+def test_directory_may_have_the_name_of_a_protocol(name, tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    (tmp_path / name).mkdir()
+    directory = open_store(name)
+    assert list(fetched(directory, stored(directory, [b"a", b"b"]))) == [b"a", b"b"]
