@@ -235,7 +235,7 @@ def _write_database(
     else:
         copy_database(source, path, progress=progress)
     try:
-        backend = Backend.open(path)  # validates every page
+        backend = Backend.open(path)  # validates how the pages fit together
     except CorruptionError as error:
         raise CorruptionError(source.path, error.offset, error.reason, _USE_ANOTHER) from error
     with backend:
