@@ -59,7 +59,7 @@ def test_restore_of_one_kubernetes_member_asks_for_the_bump_before_any_step(
     flags = ("--name=m1", f"--initial-advertise-peer-urls={PEERS['m1']}", INITIAL_CLUSTER)
     done = kvorum("restore", f"--store={store}", "--data-dir=new", "--kubernetes", *flags)
     assert (done.returncode, "1/7" in done.stderr) == (WRONG_USE, False)
-    assert len(re.findall(r" --kubernetes .* --bump-revision=\d{16}\b", done.stderr)) == 2
+    assert len(re.findall(r" --kubernetes .* --bump-revision=\d{14}\b", done.stderr)) == 2
 
 
 @pytest.mark.extended
