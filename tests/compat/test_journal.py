@@ -104,7 +104,7 @@ def test_journal_of_a_migration_with_an_export_rolls_back(
         wait_until(lambda: not cluster.running(), lambda: run.text)
         wait_until(lambda: '"process":' in journal.read_text(), "the journal names the new process")
         run.kill()
-        assert '"export":' in journal.read_text()
+        assert ('"export":' in journal.read_text()) == release.has_lmdb
 
         run = begin(*words, "--to=etcd")
         run.wait_done()
