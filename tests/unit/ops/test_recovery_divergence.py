@@ -206,6 +206,6 @@ async def test_divergence_behind_writes_without_effect_is_refused(command, tmp_p
         words = [f"--from-data-dir={stale},{whole}", f"--data-dir={tmp_path / 'restored'}"]
     before = set(tmp_path.iterdir()), (stale / "member" / "snap" / "db").read_bytes()
     done = kvorum(*command.split(), *words)
-    assert done.returncode == (1 if command == "restore" else 3)
+    assert done.returncode == 3
     assert "the members have diverged" in done.stderr
     assert (set(tmp_path.iterdir()), (stale / "member" / "snap" / "db").read_bytes()) == before
