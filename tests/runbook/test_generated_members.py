@@ -47,12 +47,13 @@ MTLS, PLAIN = Layout(True, True), Layout(False, False)
 CLIENTS_ONLY, PEERS_ONLY = Layout(True, False), Layout(False, True)
 
 
-def responds(url: str, pair: Pair | None = None) -> bool:
+def responds(url: str, pair: Pair | None = None, version=ssl.TLSVersion.TLSv1_3) -> bool:
     parts = urlsplit(url)
     connection = HTTPConnection(parts.netloc, timeout=RUN_S)
     if parts.scheme == "https":
         context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
         context.check_hostname, context.verify_mode = False, ssl.CERT_NONE
+        context.maximum_version = version
         if pair:
             context.load_cert_chain(*pair)
         connection = HTTPSConnection(parts.netloc, timeout=RUN_S, context=context)
@@ -282,6 +283,28 @@ def test_member_inherits_the_crl_and_the_rule_for_peers(site: Site, form: str) -
     flags, _ = site.join([*words_of("add", MTLS), *at], form)
     site.assert_access(flags, MTLS)
     assert not responds(flags["advertise-client-urls"], revoked)
+
+
+@pytest.mark.extended
+@pytest.mark.parametrize("kind", ["kvorum", "stock3.6"])
+@pytest.mark.parametrize("form", ["command", "pod"])
+@pytest.mark.parametrize(
+    ("flag", "has_tls12"),
+    [
+        ("--tls-min-version=TLS1.3", False),
+        ("--cipher-suites=TLS_ECDHE_RSA_WITH_AES_128_GCM_SHA256", False),
+        ("--cipher-suites=TLS_ECDHE_ECDSA_WITH_AES_128_GCM_SHA256", True),
+    ],
+)
+def test_member_with_its_own_certificates_inherits_versions_and_ciphers(
+    site: Site, flag: str, has_tls12: bool, form: str, kind: str
+) -> None:
+    own = [*site.pki.flags(site.member), *site.pki.flags(site.member, "peer-")]
+    words = [*words_of("add", MTLS), *site.found(MTLS, flag, kind=kind)]
+    flags, _ = site.join(words if form == "pod" else [*words, "--", *own], form)
+    site.assert_access(flags, MTLS)
+    for url in (flags["advertise-client-urls"], flags["listen-peer-urls"]):
+        assert responds(url, site.member, ssl.TLSVersion.TLSv1_2) == has_tls12
 
 
 def test_member_joins_peers_with_foreign_certificates(site: Site) -> None:

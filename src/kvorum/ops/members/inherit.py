@@ -49,10 +49,11 @@ _FLAG_NAME: Final = re.compile(r"[a-z][a-z0-9-]{3,}")
 """Unlike the options of a Python interpreter."""
 _BOOTSTRAP: Final = re.compile(r"initial-cluster-token|force-new-cluster|discovery.*")
 """A joining member needs none of these, and some would harm it."""
+_PROTOCOL: Final = ("cipher-suites", "tls-min-version", "tls-max-version")
+"""They hold for both ports, whichever certificates these have."""
 _SWITCH: Final = re.compile(r".*(client-cert-auth|auto-tls|skip-client-san-verification)")
 _SETTING: Final = re.compile(
     r"(peer-)?(client-)?((cert|key|trusted-ca|crl)-file|cert-allowed-(cn|hostname))"
-    r"|cipher-suites|tls-(min|max)-version"
 )
 
 
@@ -182,16 +183,21 @@ def inherit_tls(
     return inherited, unknown
 
 
+def is_tls_policy(name: str) -> bool:
+    """Return whether a TLS flag also applies to a member that has certificates of its own."""
+    return name in RESTRICTIONS or name in _PROTOCOL
+
+
 def is_client_tls_flag(word: str) -> bool:
     """Return whether `--name=value` is a TLS setting of the client port alone."""
-    return any(not name.startswith(("peer-", "cipher-", "tls-")) for name in _tls_flags([word]))
+    return any(not name.startswith(("peer-", *_PROTOCOL)) for name in _tls_flags([word]))
 
 
 def _tls_flags(args: Sequence[str]) -> dict[str, str]:
     return {
         name: value or "true"
         for name, value in flags_of(args).items()
-        if _SWITCH.fullmatch(name) or (value and _SETTING.fullmatch(name))
+        if _SWITCH.fullmatch(name) or (value and (name in _PROTOCOL or _SETTING.fullmatch(name)))
     }
 
 
