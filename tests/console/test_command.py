@@ -43,10 +43,11 @@ def test_bad_flags_get_an_error_that_names_the_cause(server: Server, tmp_path: P
         assert (done.returncode, done.stdout, text in done.stderr) == (2, "", True), done.stderr
 
 
+@pytest.mark.parametrize("package", ["pygments", "uvicorn"])
 def test_missing_extra_says_how_to_install_it(
-    monkeypatch: pytest.MonkeyPatch, capfd: pytest.CaptureFixture[str]
+    monkeypatch: pytest.MonkeyPatch, capfd: pytest.CaptureFixture[str], package: str
 ) -> None:
-    monkeypatch.setitem(sys.modules, "uvicorn", None)
+    monkeypatch.setitem(sys.modules, package, None)
     assert run(["console"]) == 2
     assert "pip install '.[console]'" in capfd.readouterr().err
 

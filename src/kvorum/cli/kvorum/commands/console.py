@@ -43,7 +43,7 @@ credentials given here. An address other than loopback needs --listen-cert and -
 @connection_flags
 def console(call: Context) -> None:
     with offline():
-        if not all(map(find_spec, ("starlette", "uvicorn"))):
+        if not all(map(find_spec, ("pygments", "starlette", "uvicorn"))):
             raise ConfigError(f"kvorum console: {install_hint('console')}")
     run_operation(call, _console)
 

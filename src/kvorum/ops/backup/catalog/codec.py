@@ -175,9 +175,7 @@ def _pyrage() -> Any:
     try:
         return pyrage
     except ImportError:
-        raise ConfigError(
-            f"the Python module pyrage is missing; {install_hint('backup')}"
-        ) from None
+        raise ConfigError(f"encrypted backups: {install_hint('backup')}") from None
 
 
 def _recipient(text: str) -> Any:
