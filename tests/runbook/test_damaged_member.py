@@ -11,7 +11,7 @@ from kvorum import Etcd
 from tests.support.background import background_runs, start_with_printed_flags
 from tests.support.cluster import start_cluster
 from tests.support.commands import etcdctl
-from tests.support.ops_cli import FAILED, REFUSED, answer_of, kvorum
+from tests.support.ops_cli import FAILED, NOT_CHECKED, REFUSED, answer_of, kvorum
 from tests.support.params import extended
 from tests.support.runbook.endpoints import at
 from tests.support.runbook.writer import Writer
@@ -156,6 +156,25 @@ def test_backup_that_finds_damage_goes_on_with_another_member(tmp_path):
         backup = kvorum("backup", "--once", at(cluster), f"--store={tmp_path}")
         assert backup.returncode == 0, backup.stderr
         assert f"taking a backup from {leader.name}" in backup.stderr
+
+
+@pytest.mark.extended
+@pytest.mark.parametrize(
+    ("words", "code", "text"),
+    [
+        (["doctor"], FAILED, "run `kvorum member replace m3"),
+        (["defrag", "--cluster"], NOT_CHECKED, "m3 has a damaged database"),
+    ],
+)
+def test_comparison_that_finds_damage_names_the_member(words, code, text):
+    with start_cluster() as cluster:
+        fill(cluster.members)
+        member = cluster.members[2]
+        wait_until(partial(member.metric, "kvorum_db_last_scrub_timestamp_seconds"))
+        flip_after(database_of(member), b"balance of 20")
+        done = kvorum(*words, at(cluster))
+        output = done.stdout + done.stderr
+        assert (done.returncode, text in output) == (code, True), output
 
 
 def test_only_voter_gives_no_damaged_backup_and_recovers_by_a_compaction(tmp_path):

@@ -77,6 +77,17 @@ async def collect_evidence(
     Raises:
         WireError: no endpoint is reachable.
     """
+    collect = partial(_collect, client, tls, hashes=hashes, hash_s_max=hash_s_max, busy_s=busy_s)
+    evidence = await collect()
+    # A member's status reports damage only once a read has met it.
+    if evidence.comparison and evidence.comparison.has_met_damage:
+        return await collect()
+    return evidence
+
+
+async def _collect(
+    client: Client, tls: TlsOptions | None, *, hashes: bool, hash_s_max: float, busy_s: float
+) -> Evidence:
     view = await fetch_cluster_status(client)
     reached = [member for member in view.members if member.status is not None]
     verify = client.transport.options.verify_tls

@@ -21,6 +21,7 @@ from kvorum.ops.member_reads import is_compacted, read_revision
 from kvorum.ops.verify.inventory import AUTH_REVISION, READ_S_MAX, Inventory, read_inventory
 from kvorum.ops.verify.key_digest import choose_block_keys, read_block, read_digest, read_oldest
 from kvorum.ops.verify.verdict import SAME, Verdict, first_difference
+from kvorum.proto.alarms import DATABASE_DAMAGED
 from kvorum.proto.rpc_pb2 import HashKVResponse
 from kvorum.proto.versions import Version
 
@@ -48,6 +49,8 @@ class Comparison:
     """That of the first member."""
     is_denied: bool = False
     """The verdict is unknown because the user lacks the root role."""
+    has_met_damage: bool = False
+    """The verdict is unknown because a member has found its database damaged."""
 
 
 async def compare_members(
@@ -67,6 +70,9 @@ async def compare_members(
                     if is_auth_error(error):
                         verdict = Verdict.unknown(f"{reason}; this needs the root role")
                         return Comparison(verdict=verdict, is_denied=True)
+                    if comparer.damaged:
+                        verdict = Verdict.unknown(f"{comparer.damaged} has a damaged database")
+                        return Comparison(verdict=verdict, has_met_damage=True)
     except TimeoutError:
         reason = f"the comparison took longer than {timeout_s:g} s"
     if comparer.suspicion:
@@ -122,6 +128,8 @@ class _Comparer:
     timeout_s: float
     suspicion: str = ""
     """Whose hash differs, until the keys have confirmed or refuted that."""
+    damaged: str = ""
+    """The label of a member at which a read has met damage. Its error does not name it."""
 
     async def compare(self) -> Comparison:
         client, view = self.client, self.view
@@ -275,7 +283,15 @@ class _Comparer:
         return Comparison(verdict=verdict, outliers=outliers if 2 * count > len(values) else {})
 
     async def _each[T](self, read: Callable[[MemberView], Awaitable[T]]) -> dict[int, T]:
-        tasks = [asyncio.ensure_future(read(member)) for member in self.members]
+        async def read_at(member: MemberView) -> T:
+            try:
+                return await read(member)
+            except WireError as error:
+                if DATABASE_DAMAGED in str(error):
+                    self.damaged = member.label
+                raise
+
+        tasks = [asyncio.ensure_future(read_at(member)) for member in self.members]
         try:
             results = await asyncio.gather(*tasks)
         except WireError:
