@@ -57,13 +57,24 @@ async def test_members_that_serve_only_their_own_machine(advertised, flags, is_l
     assert (await probe_access([member], [["etcd", *flags]])).is_local == is_local
 
 
+def inherited_from(command_lines, given):
+    member = MemberView(1, "m1", ("https://m1:2380",), (), False)
+    running = [(member, ["etcd", *flags]) for flags in command_lines]
+    return inherit_tls(running, NewMember("m4", ("https://m4:2380",)), given)
+
+
+def test_member_that_requires_tls13_inherits_no_setting_of_tls12() -> None:
+    members = [["--cipher-suites=A", "--tls-max-version=TLS1.2"]]
+    assert inherited_from(members, {"tls-min-version": "TLS1.3"}) == ({}, [])
+    inherited = {"cipher-suites": "A", "tls-max-version": "TLS1.2"}
+    assert inherited_from(members, {"tls-min-version": "TLS1.2"}) == (inherited, [])
+
+
 def test_rule_for_peers_is_inherited_from_any_member_but_never_two() -> None:
     cn, host = "peer-cert-allowed-cn", "peer-cert-allowed-hostname"
 
     def inherit(*names, given=()):
-        member = MemberView(1, "m1", ("https://m1:2380",), (), False)
-        running = [(member, ["etcd", f"--{name}=a"]) for name in names]
-        return inherit_tls(running, NewMember("m4", ("https://m4:2380",)), given)
+        return inherited_from([[f"--{name}=a"] for name in names], dict.fromkeys(given, "b"))
 
     assert inherit("name", host) == ({host: "a"}, [])
     assert inherit(host, given=[cn]) == ({}, [])

@@ -2,7 +2,7 @@
 
 import re
 import sysconfig
-from collections.abc import Collection, Iterable, Sequence
+from collections.abc import Collection, Iterable, Mapping, Sequence
 from itertools import takewhile
 from pathlib import Path
 from typing import Final
@@ -157,7 +157,9 @@ def _readdress(urls: str, old: MemberView, new: NewMember) -> str:
 
 
 def inherit_tls(
-    running: Iterable[tuple[MemberView, Sequence[str]]], new: NewMember, given: Collection[str]
+    running: Iterable[tuple[MemberView, Sequence[str]]],
+    new: NewMember,
+    given: Mapping[str, str],
 ) -> tuple[dict[str, str], list[str]]:
     """Return the TLS flags that the members agree on, and the others' names, apart from `given`.
 
@@ -166,11 +168,14 @@ def inherit_tls(
     """
     members = [(member, _tls_flags(args)) for member, args in running if args]
     names = dict.fromkeys(name for _, flags in members for name in flags)
+    decided = set(given)
     if any(name in given for name in PEER_RULES):
-        given = {*given, *PEER_RULES}
+        decided.update(PEER_RULES)
+    if given.get("tls-min-version") == "TLS1.3":  # etcd rejects cipher suites or a lower maximum
+        decided.update(_PROTOCOL)
     has_two_rules = all(name in names for name in PEER_RULES)
     inherited, unknown = {}, []
-    for name in (name for name in names if name not in given):
+    for name in (name for name in names if name not in decided):
         sources = [one for one in members if name in one[1] or name not in RESTRICTIONS]
         values = {flags.get(name, "") for _, flags in sources}
         is_shared = len(values) == 1 < len(sources)
