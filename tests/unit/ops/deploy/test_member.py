@@ -135,13 +135,13 @@ def test_new_member_inherits_the_program_and_the_tls_flags_with_its_own_files(co
         for n in range(1, count + 1)
     ]
     new = NewMember("m4", ("https://10.0.0.4:2380",))
-    assert inherit_tls(running, new, ["key-file"])[0] == {
+    assert inherit_tls(running, new, {"key-file": "/own.key"})[0] == {
         "client-cert-auth": "true",
         "cert-file": "/m1x/m4.crt",
         "peer-cert-file": "/10.0.0.4/peer.crt",
         "trusted-ca-file": "/ca.crt",
     }
-    assert inherit_tls(running, new, [])[1] == ["key-file"] * (count > 1)
+    assert inherit_tls(running, new, {})[1] == ["key-file"] * (count > 1)
     lines = [line.split(), ["/usr/bin/etcd"]]
     assert find_program(lines, of_kvorum=True) == "/opt/kvorum/bin/etcd"
     assert find_program(lines, of_kvorum=False) == "/usr/bin/etcd"
