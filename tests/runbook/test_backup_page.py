@@ -94,7 +94,7 @@ def rehearse(operator: Operator) -> None:
     operator.run()
     member = operator.begin()
     member.wait_for("ready to serve client requests")
-    operator.run()
+    assert operator.run() == "/config/app\nmistake\n"
     operator.run()
     assert (operator.home / "drill/client:0").is_socket()
     member.process.terminate()
