@@ -190,7 +190,9 @@ def test_open_pages_notice_that_the_database_fills(tab: Tab) -> None:
         etcd = stack.enter_context(Etcd(cluster.endpoints, timeout_s=60))
         console = stack.enter_context(start_console(f"--endpoints={cluster.endpoints[0]}"))
         tab.open(console, "cluster")
-        tab.sees("main", "no warning")
+        tab.sees("summary", "checks passed")
+        # Not "no warning": on a busy machine, the disk's latency earns one.
+        expect(tab.page.locator("tr:has(.badge.warning)", has_text="quota")).to_have_count(0)
         space = open_view(tab, console, "space")
         stack.callback(space.page.close)
         space.sees(".progress", re.compile(r"^0 keys.*Measured"))
