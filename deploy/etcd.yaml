@@ -11,7 +11,7 @@ metadata:
 spec:
   containers:
   - name: etcd
-    image: localhost/kvorum/etcd:3.6.18-0.10.0
+    image: localhost/kvorum/etcd:3.6.18-0.11.0
     imagePullPolicy: IfNotPresent
     command:
     - etcd

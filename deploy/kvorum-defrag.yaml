@@ -22,7 +22,7 @@ spec:
             operator: Exists
           containers:
           - name: kvorum-defrag
-            image: localhost/kvorum/etcd:3.6.18-0.10.0
+            image: localhost/kvorum/etcd:3.6.18-0.11.0
             imagePullPolicy: IfNotPresent
             command:
             - kvorum

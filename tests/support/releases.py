@@ -90,6 +90,7 @@ RELEASES = (
     Release("ba92fce72323e572d8d3f356145d5f0514d37125"),
     Release("30d9ed00b77e5700bfa02a29f49632038a7a3912"),
     Release("44c3000072339c259f6d9a9baa3468a8a4ef00ee", has_lmdb=False),
+    Release("ebe8ab20290572fcb58175f2b37133a4d600e32f", has_lmdb=False),
 )
 LAST_RELEASE = RELEASES[-1]
 LAST_WITH_LMDB = RELEASES[8]
