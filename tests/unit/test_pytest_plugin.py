@@ -12,6 +12,7 @@ import pytest
 
 from kvorum.ops.upgrade.process_lookup import identity_of, is_alive
 from kvorum.testing import EtcdCluster
+from tests.support.rounds import extended
 from tests.support.stock import require_stock
 from tests.support.waiting import wait_until
 
@@ -56,6 +57,27 @@ class TestOwnFixture:
 
     def test_it_wins(self, etcd):
         assert etcd == "mine"
+"""
+
+LEFT_OPEN = """
+import socket, pytest
+ports, clients = [], []
+
+def test_closed_registration(etcd, etcd_server):
+    ports.append(etcd_server.port)
+    etcd.register("closed", "1")
+
+def test_open_registration_between_two_leases(etcd_server):
+    assert ports == [etcd_server.port]
+    clients.append(etcd_server.client())
+    clients[0].register("open", "1")
+    etcd_server.expire_leases()
+
+def test_it_cannot_return(etcd, etcd_server):
+    assert ports != [etcd_server.port]
+    assert not etcd.get_prefix("")
+    with socket.socket() as other, pytest.raises(OSError, match="in use"):
+        other.bind((etcd_server.host, ports[0]))
 """
 
 FAULTS = """
@@ -122,6 +144,13 @@ def test_tests_are_isolated(pytester: pytest.Pytester, monkeypatch: pytest.Monke
     result.assert_outcomes(passed=5, errors=1)
     result.stdout.fnmatch_lines(["*TypeError: the etcd marker takes only*"])
     assert not Path("/proc", (pytester.path / "pid").read_text()).exists()
+
+
+@pytest.mark.parametrize("version", ["3.6", *extended("kvorum", "3.4", "3.5", "3.7")])
+def test_registration_left_open_does_not_return(project: pytest.Pytester, version: str) -> None:
+    options = [] if version == "kvorum" else [f"--kvorum-etcd-binary={require_stock(version).etcd}"]
+    project.makepyfile(LEFT_OPEN)
+    project.runpytest_subprocess(*QUICK, *options, timeout=300).assert_outcomes(passed=3)
 
 
 def test_documented_examples_and_faults_pass_on_stock(pytester: pytest.Pytester) -> None:

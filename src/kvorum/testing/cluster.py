@@ -2,6 +2,7 @@
 
 import asyncio
 import os
+import re
 import secrets
 import signal
 import socket
@@ -16,12 +17,18 @@ from kvorum.client import Client
 from kvorum.errors import CompactedError, LeaseNotFoundError, WireError
 from kvorum.facade import AsyncEtcd, Etcd, Settings
 from kvorum.facade.loop import run
+from kvorum.ops.http_probes import fetch
 from kvorum.ops.local.cluster import READY_S_MAX, STATUS_S_MAX, LocalCluster
 from kvorum.ops.local.member import HOST, KVORUM, POLL_S, LocalClusterError, Starting, wait_ready
 from kvorum.proto.ranges import prefix_range
 from kvorum.testing.network import PeerNetwork
 
 SETUP_TIMEOUT_S = 30.0
+DISCONNECT_S_MAX = 0.2
+"""How long a member may take to notice that a client has closed."""
+_KEEP_ALIVE_CALLS = re.compile(
+    rb'(?m)^grpc_server_(started|handled)_total{.*grpc_method="LeaseKeepAlive".*} (\S+)$'
+)
 
 
 class EtcdCluster:
@@ -54,6 +61,7 @@ class EtcdCluster:
         self._processes: dict[int, Starting] = {}
         self._paused: set[int] = set()
         self._isolated: set[int] = set()
+        self._has_dropped_clients = False
         self._network = PeerNetwork()
         self._stack = ExitStack()
 
@@ -113,6 +121,7 @@ class EtcdCluster:
             self._local.member(number)
             self._paused.discard(number)
             if child := self._processes.pop(number, None):
+                self._has_dropped_clients = True
                 child.process.kill()
                 child.process.wait()
 
@@ -185,6 +194,28 @@ class EtcdCluster:
         except WireError:
             return False
 
+    def _may_have_lease_holders(self) -> bool:
+        """Return whether a client that has renewed a lease may still be open.
+
+        Its registrations and candidates would return after a reset. The leases do not tell, since
+        it may be between two of them. Its keep-alive stream does, unless a restart has broken that.
+        """
+        deadline = time.monotonic() + DISCONNECT_S_MAX
+        while not self._has_dropped_clients and time.monotonic() < deadline:
+            if not any(map(self._count_keep_alive_streams, self.endpoints)):
+                return False
+            time.sleep(POLL_S)
+        return True
+
+    def _count_keep_alive_streams(self, endpoint: str) -> float:
+        calls = _KEEP_ALIVE_CALLS.findall(fetch(endpoint, "/metrics", self._settings["tls"]))
+        return sum(float(count) if state == b"started" else -float(count) for state, count in calls)
+
+    def _retire(self) -> socket.socket:
+        """Kill the first member, and return a socket that keeps its port from other members."""
+        self.kill(1)
+        return _bind(self.port)
+
     async def _reset(self, client: Client) -> bool:
         _, _, users, roles, members, alarms = await asyncio.gather(
             client.kv.delete(*prefix_range(b"")),
@@ -243,10 +274,14 @@ class EtcdCluster:
 
     def _reserve_port(self) -> int:
         """Bind a port without listening: a member can use it, but it is not handed out."""
-        holder = self._stack.enter_context(socket.socket())
-        holder.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
-        holder.bind((HOST, 0))
-        return int(holder.getsockname()[1])
+        return int(self._stack.enter_context(_bind(0)).getsockname()[1])
+
+
+def _bind(port: int) -> socket.socket:
+    holder = socket.socket()
+    holder.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+    holder.bind((HOST, port))
+    return holder
 
 
 async def _revoke_leases(client: Client) -> None:
