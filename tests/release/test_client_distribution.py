@@ -3,6 +3,7 @@
 import ast
 import os
 import re
+import shlex
 import subprocess
 import sys
 import tomllib
@@ -104,8 +105,12 @@ def test_installs_two_packages_in_6_mb_without_commands_or_plugins(python):
 
 
 @pytest.mark.extended
-def test_installs_from_a_git_url(tmp_path):
-    python = install(tmp_path, f"git+{ROOT.as_uri()}#subdirectory=client")
+@pytest.mark.parametrize(("index", "module"), [(0, "facade"), (1, "testing"), (2, "ops.backup")])
+def test_documented_command_installs_from_a_git_url(tmp_path, index, module):
+    page = (ROOT / "docs/start/install.md").read_text().replace("$KVORUM_GIT_URL", ROOT.as_uri())
+    arguments = re.findall(r"(?m)^pip install (.*git\+.*)", page)[index]
+    python = install(tmp_path, *shlex.split(arguments))
+    run(python, "-c", f"import kvorum.{module}")
     assert run(python, "-c", "from kvorum import Etcd; print(Etcd.__name__)") == "Etcd\n"
 
 
