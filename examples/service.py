@@ -19,8 +19,9 @@ def main(name: str, *endpoints: str) -> None:
     def lead(hold: Hold) -> None:
         print(name, "leads", flush=True)
         while not hold.wait_lost(timeout_s=float(settings.get("settings/interval", "1"))):
-            etcd.put("last-run", f"{name} at {time.ctime()}", guard=hold)
-        etcd.put("last-run", f"{name} has handed over", guard=hold)  # passes after a stop
+            etcd.put("last-run", f"{name} at {time.ctime()}", guard=hold, timeout_s=2)
+        # The guard still passes after a stop.
+        etcd.put("last-run", f"{name} has handed over", guard=hold, timeout_s=2)
 
     signal.signal(signal.SIGTERM, lambda *_: sys.exit())  # ends the wait for etcd
     print(name, "starts", flush=True)

@@ -99,13 +99,18 @@ def test_election_example_campaigns_again_after_a_loss(server: Server) -> None:
         etcd.delete_prefix("elections/")
 
 
-def test_service_example_starts_before_etcd_and_stops_on_sigterm(server: Server) -> None:
+@pytest.mark.parametrize(
+    "example", ["service.py", pytest.param("async_service.py", marks=pytest.mark.extended)]
+)
+def test_service_example_starts_before_etcd_and_stops_on_sigterm(
+    server: Server, example: str
+) -> None:
     def read_until(program, text: str) -> None:
         while program.line() != text:
             pass
 
     server.kill9()
-    with started("service.py", "one", server.target) as one:
+    with started(example, "one", server.target) as one:
         assert one.line() == "one starts"
         server.restart()
         read_until(one, "one leads")

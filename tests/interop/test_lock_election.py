@@ -2,6 +2,7 @@
 
 import os
 import re
+import select
 import signal
 import subprocess
 from collections.abc import Callable, Iterator
@@ -12,6 +13,7 @@ import grpc
 import pytest
 from google.protobuf.message_factory import GetMessageClass
 
+from kvorum import Etcd, LockTimeoutError
 from kvorum.proto import election_pb2 as election
 from tests.support.commands import etcdctl_command, output_of
 from tests.support.programs import start_program
@@ -278,6 +280,29 @@ def test_etcdctl_and_the_service_share_a_lock(server: Server, api: Api, client: 
         process.send_signal(signal.SIGINT)
         assert third.result(DEADLINE_S).key in api.keys(b"both/")
     api.call("Unlock", key=third.result().key)
+
+
+@pytest.mark.extended
+@pytest.mark.parametrize("words", [("lock", "own"), ("elect", "own", "value")])
+def test_etcdctl_waits_for_a_key_that_python_skips_and_both_exclude_each_other(
+    server: Server, client: str, words: tuple[str, ...]
+) -> None:
+    def is_watched() -> bool:
+        return server.metric("etcd_debugging_mvcc_watcher_total") == 1
+
+    with Etcd(server.target, timeout_s=DEADLINE_S) as etcd:
+        etcd.put("own/state", "older")
+        hold = etcd.lock("own").acquire(timeout_s=0)
+        with running_etcdctl(server, client, *words) as process:
+            wait_until(lambda: etcd.count("own/") == 3 and is_watched(), "etcdctl waits")
+            hold.release()
+            assert not select.select([process.stdout], [], [], 0.5)[0]
+            etcd.delete("own/state")
+            assert [line_of(process)] == etcd.get_keys("own/")
+            etcd.put("own/state", "newer")
+            with pytest.raises(LockTimeoutError):
+                etcd.lock("own").acquire(timeout_s=0.1)
+        etcd.delete_prefix("own/")
 
 
 def test_etcdctl_elect_proposes_and_listens(server: Server, api: Api, client: str) -> None:

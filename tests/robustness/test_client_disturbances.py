@@ -1,7 +1,8 @@
 """A registration, a leader and a cache come back by themselves after each disturbance.
 
 Two rival services run, one on `Etcd` and one on `AsyncEtcd`. The cases share them and the cluster.
-With `-s`, the cases that leases survive print how long nobody has led.
+With `-s`, the cases that leases survive print how long nobody has led. The last table stops the
+services of `examples/` in each state of the cluster, and prints the time from SIGTERM to the exit.
 """
 
 import shutil
@@ -23,6 +24,7 @@ from kvorum.errors import CorruptClusterError, NoSpaceError
 from kvorum.proto.rpc_pb2 import CORRUPT, NOSPACE, AlarmRequest
 from tests.support.calls import Calls
 from tests.support.cluster import Cluster, is_kvorum, start_cluster
+from tests.support.programs import start_program
 from tests.support.stock import require_stock
 from tests.support.waiting import wait_until
 
@@ -31,6 +33,8 @@ SERVICE = Path(__file__).with_name("client_service.py")
 FLAGS = ["--unsafe-no-fsync", "--heartbeat-interval=50", "--election-timeout=500"]
 SHORT_TTL_S, LONG_TTL_S = 2, 600
 LEADERLESS_S_MAX = 3.0
+EXAMPLES = Path(__file__).parents[2] / "examples"
+EXIT_S_MAX = 8.0
 
 
 class Scene:
@@ -298,3 +302,67 @@ def test_leader_is_back_long_before_a_lease_expires(
         assert scene.etcd.get("token") == token
     if is_timed:
         assert max(scene.leaderless_s) <= LEADERLESS_S_MAX
+
+
+STATES = {
+    "healthy": (signal.SIGKILL, []),
+    "killed follower": (signal.SIGKILL, [1]),
+    "killed leader": (signal.SIGKILL, [0]),
+    "hung follower": (signal.SIGSTOP, [1]),
+    "hung leader": (signal.SIGSTOP, [0]),
+    "lost quorum": (signal.SIGKILL, [1, 2]),
+    "hung quorum": (signal.SIGSTOP, [1, 2]),
+    "all killed": (signal.SIGKILL, [0, 1, 2]),
+    "all hung": (signal.SIGSTOP, [0, 1, 2]),
+}
+"""A signal, and the members that get it, counted from the cluster's leader."""
+
+
+@pytest.mark.extended
+@pytest.mark.parametrize("is_timed", [False, pytest.param(True, marks=pytest.mark.soak)])
+@pytest.mark.parametrize("state", STATES)
+@pytest.mark.parametrize("kind", ["kvorum", "stock3.6"])
+def test_example_services_exit_soon_after_sigterm(kind: str, state: str, is_timed: bool) -> None:
+    """Each example runs as a leader and as a follower. With a quorum, their keys must be gone."""
+    number, offsets = STATES[state]
+    # The timed runs have etcd's default election timeout, which a hung leader adds to the stop.
+    flags = ["--unsafe-no-fsync"] if is_timed else FLAGS
+    for examples in (("service.py", "async_service.py"), ("async_service.py", "service.py")):
+        with ExitStack() as stack:
+            cluster = stack.enter_context(start_cluster([kind] * 3, flags=flags))
+            services = start_examples(cluster, examples, stack)
+            leader = cluster.wait_leader()
+            victims = [(leader + offset) % 3 for offset in offsets]
+            for index in victims:
+                cluster.kill(index) if number == signal.SIGKILL else cluster.pause(index)
+            with ThreadPoolExecutor() as threads:
+                exits_s = list(threads.map(terminate, services))
+            print(f"{state}: {examples[0]} leads, exits after", *(f"{s:.1f} s" for s in exits_s))
+            if is_timed:
+                assert max(exits_s) <= EXIT_S_MAX
+            if len(victims) <= 1:
+                others = [url for i, url in enumerate(cluster.endpoints) if i not in victims]
+                with Etcd(others, namespace="shop/", timeout_s=30) as etcd:
+                    assert etcd.get_keys("s") == []
+
+
+def start_examples(
+    cluster: Cluster, examples: tuple[str, ...], stack: ExitStack
+) -> list[subprocess.Popen[bytes]]:
+    """Start them in turn, so that the first one leads."""
+    services = []
+    with Etcd(cluster.endpoints, namespace="shop/", timeout_s=30) as etcd:
+        for example in examples:
+            command = sys.executable, EXAMPLES / example, example, *cluster.endpoints
+            log = cluster.folder / f"{example}.log"
+            services.append(stack.enter_context(start_program(*command, log=log)))
+            wait_until(lambda: etcd.count("scheduler/") == len(services), log.read_text)
+    return services
+
+
+def terminate(service: subprocess.Popen[bytes]) -> float:
+    """Return the time from SIGTERM to a clean exit."""
+    began_s = time.monotonic()
+    service.terminate()
+    assert service.wait(60) == 0
+    return time.monotonic() - began_s

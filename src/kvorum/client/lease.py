@@ -3,6 +3,7 @@
 import asyncio
 import logging
 from collections import deque
+from contextlib import suppress
 from functools import partial
 from itertools import count
 from time import monotonic
@@ -25,6 +26,7 @@ from kvorum.client.errors import (
     is_refusal,
 )
 from kvorum.client.keepalive import KeepAlive, KnownTtls, LeaseRenewer, renew_once
+from kvorum.client.patience import Patience
 from kvorum.errors import LeaseNotFoundError, TransientError, WireError
 from kvorum.proto.rpc_pb2 import (
     LeaseGrantRequest,
@@ -39,6 +41,16 @@ from kvorum.proto.rpc_pb2 import (
 )
 
 REVOKE_TIMEOUT_S: Final = 5.0
+FIRST_SLOTS: Final = 4
+"""The revocations that run at once before any has succeeded. Each success adds a slot.
+
+In an outage, the retries of hundreds would keep the event loop from meeting any deadline.
+"""
+REPEAT_AFTER_S: Final = 0.25
+"""The silence after which a client that is being closed sends a revocation again."""
+REPEAT_TIMEOUT_S: Final = 0.6
+"""The timeout of that request, in which every endpoint gets a turn."""
+_NO_QUORUM: Final = "lease %x was not revoked, and will expire: no quorum has responded in time"
 
 _log = logging.getLogger("kvorum.client")
 
@@ -46,13 +58,14 @@ _log = logging.getLogger("kvorum.client")
 class Leases(Service):
     """Lease operations, available as `Client.leases`."""
 
-    __slots__ = ("_known_ttls", "_renewers", "_revokers")
+    __slots__ = ("_known_ttls", "_patience", "_renewers", "_revokers")
 
     def __init__(self, transport: Transport) -> None:
         super().__init__(transport)
+        self._patience = Patience(transport.options.timeout_s)
         self._known_ttls = KnownTtls()
         self._renewers = PerLoop(partial(LeaseRenewer, transport, self._known_ttls))
-        self._revokers = PerLoop(partial(LeaseRevoker, transport))
+        self._revokers = PerLoop(partial(LeaseRevoker, transport, self._patience))
 
     async def close(self) -> None:
         await self._revokers.get().close()
@@ -155,27 +168,89 @@ class LeaseRevoker:
     Expiry is no substitute: after an outage, the next leader gives each lease a whole TTL again.
     """
 
-    def __init__(self, transport: Transport) -> None:
-        self._transport = transport
+    def __init__(self, transport: Transport, patience: Patience) -> None:
+        self._transport, self._patience = transport, patience
+        self._closes_at_s: float | None = None
+        self._is_closing = asyncio.Event()
+        self._revoked_at_s = 0.0
+        self._slots = asyncio.Semaphore(FIRST_SLOTS)
+        self._calls_count = 0
         self._overdue: deque[int] = deque()
         self._task: asyncio.Task[None] | None = None
 
     async def close(self) -> None:
-        await stop(self._task)
+        try:
+            if self._task is not None and self._closes_at_s is not None:
+                left_s = self._closes_at_s - asyncio.get_running_loop().time()
+                await asyncio.wait([self._task], timeout=left_s)
+        finally:
+            await stop(self._task)
+
+    def hurry(self, timeout_s: float) -> None:
+        """Give all revocations, also overdue and later ones, the deadline of the client's close."""
+        if self._closes_at_s is None:
+            self._closes_at_s = asyncio.get_running_loop().time() + timeout_s
+            self._is_closing.set()
 
     async def revoke(self, lease_id: int, ttl_s: int) -> None:
         """Revoke a lease through any member that can. In an outage, go on in the background."""
+        self._calls_count += 1
+        try:
+            async with self._slots:
+                await self._revoke(lease_id, ttl_s)
+        finally:
+            self._calls_count -= 1
+            if not self._calls_count:
+                self._slots = asyncio.Semaphore(FIRST_SLOTS)
+
+    async def _revoke(self, lease_id: int, ttl_s: int) -> None:
+        if self._closes_at_s is not None and asyncio.get_running_loop().time() >= self._closes_at_s:
+            _log.warning(_NO_QUORUM, lease_id)
+            return
+        ways = self._try_each_member(lease_id, ttl_s), self._repeat_while_closing(lease_id)
+        tasks = [asyncio.create_task(way, name="kvorum-revocation") for way in ways]
+        try:
+            done, _ = await asyncio.wait(tasks, return_when=asyncio.FIRST_COMPLETED)
+            done.pop().result()
+        finally:
+            await stop(*tasks)
+
+    async def _send(
+        self, lease_id: int, timeout_s: float | None, first: FirstAttempt | None = None
+    ) -> None:
+        request = LeaseRevokeRequest(ID=lease_id)
+        with suppress(LeaseNotFoundError):
+            await self._transport.unary(LEASE_REVOKE, request, timeout_s=timeout_s, first=first)
+        self._revoked_at_s = monotonic()
+        self._patience.on_response()
+        if self._calls_count:
+            self._slots.release()
+
+    async def _repeat_while_closing(self, lease_id: int) -> None:
+        """Repeat the request: one that reaches a hung member or leader gets no response in time."""
+        await self._is_closing.wait()
+        with suppress(TimeoutError):
+            async with asyncio.timeout_at(self._closes_at_s):
+                while True:
+                    await asyncio.sleep(REPEAT_AFTER_S)
+                    if monotonic() >= self._revoked_at_s + REPEAT_AFTER_S:  # not merely busy
+                        with suppress(WireError):
+                            await self._send(lease_id, REPEAT_TIMEOUT_S)
+                            return
+        _log.warning(_NO_QUORUM, lease_id)
+
+    async def _try_each_member(self, lease_id: int, ttl_s: int) -> None:
         transport = self._transport
         ring, options, backoff = transport.ring, transport.options, transport.backoff()
         round_s = len(ring) * max(options.dial_timeout_s, options.read_attempt_s)
         deadline = Deadline(min(ttl_s, max(REVOKE_TIMEOUT_S, round_s)))
-        endpoints, request, rejections_count = ring.endpoints, LeaseRevokeRequest(ID=lease_id), 0
+        endpoints, rejections_count = ring.endpoints, 0
         for index in count(endpoints.index(transport.next_endpoint(ring))):
             first, left_s = FirstAttempt(endpoints[index % len(endpoints)]), deadline.left_s()
             try:
-                await transport.unary(LEASE_REVOKE, request, timeout_s=left_s, first=first)
+                await self._send(lease_id, left_s, first)
             except WireError as error:
-                if isinstance(error, LeaseNotFoundError) or transport.closed:
+                if transport.closed:
                     return
                 rejections_count += not is_transient(error)
                 if rejections_count < len(endpoints) and not deadline.passed:
@@ -198,13 +273,11 @@ class LeaseRevoker:
         options, overdue = self._transport.options, self._overdue
         delays = exponential_delays(options.retry_delay_s, options.retry_delay_s_max)
         while overdue and not self._transport.closed:
-            request = LeaseRevokeRequest(ID=overdue.popleft())
+            lease_id = overdue.popleft()
             try:
-                await self._transport.unary(LEASE_REVOKE, request, timeout_s=options.read_attempt_s)
+                await self._send(lease_id, options.read_attempt_s)
             except TransientError:
-                overdue.append(request.ID)
+                overdue.append(lease_id)
                 await asyncio.sleep(next(delays))
-            except LeaseNotFoundError:
-                pass
             except WireError as error:
-                self._defer(request.ID, error)
+                self._defer(lease_id, error)

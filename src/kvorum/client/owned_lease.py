@@ -45,15 +45,24 @@ class OwnedLease:
         except BaseException:
             self.end()
             raise
+        self._client._patience.reset()  # a program that takes a new lease is not exiting
         return self._keep_alive
 
     def end(self) -> asyncio.Task[None]:
-        """Stop the renewals now, and return the task that revokes the lease."""
+        """Stop the renewals now, and revoke the lease.
+
+        The returned task ends with the revocation, or with the client's patience.
+        """
         if self._keep_alive is not None:
             self._keep_alive.cancel()
         if self._end is None:
-            self._end = self._client._cleanups.start(self._revoke())
+            cleanups = self._client._cleanups
+            self._end = cleanups.start(self._wait_for(cleanups.start(self._revoke())))
         return self._end
+
+    async def _wait_for(self, revocation: asyncio.Task[None]) -> None:
+        async with self._client._patience.limit():
+            await result_of(revocation)
 
     async def _revoke(self) -> None:
         grant, transport = self._grant, self._client.transport

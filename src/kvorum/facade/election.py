@@ -86,7 +86,11 @@ class AsyncElection(AsyncLock):
 
         A follower returns at once. A leader's `wait_lost` returns True and `is_held` is false, but
         its guarded writes still pass: it resigns only when `lead` has ended.
+
+        From now on, the client waits at most 5 s in all for releases, revocations, updates of
+        registrations and `close`.
         """
+        self._context.client._patience.on_stop()
         self._is_stopped = True
         self._stops.fire()
         for hold in tuple(self._holds):

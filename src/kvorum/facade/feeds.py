@@ -5,10 +5,10 @@ from collections import deque
 from itertools import groupby
 from typing import NamedTuple
 
-from kvorum.client import Client, DeadlineExceededError, Watcher, prefix_range
+from kvorum.client import Client, DeadlineExceededError, Watcher
 from kvorum.client.calls.call import DEFAULT
 from kvorum.client.calls.retry import Deadline
-from kvorum.client.concurrency.queue import is_waiter, queue_prefix
+from kvorum.client.concurrency.queue import Queue
 from kvorum.client.history import KnownHistory
 from kvorum.client.list_watch import (
     Difference,
@@ -186,8 +186,8 @@ class LeaderFeed[T: str | bytes = str](_ListFeed[KeyValue, T]):
     """An election as if it were one key, whose value is the leader's."""
 
     def __init__(self, context: Context[T], name: bytes) -> None:
-        super().__init__(context, prefix_range(queue_prefix(name)), prev_value=False)
-        self._name = name
+        self._queue = Queue(name)
+        super().__init__(context, self._queue.keys, prev_value=False)
         self._leader: KeyValue | None = None
 
     async def start(self) -> None:
@@ -196,12 +196,17 @@ class LeaderFeed[T: str | bytes = str](_ListFeed[KeyValue, T]):
 
     def convert(self, response: WatchResponse) -> list[Event[T]]:
         for change in response.events:  # an undecodable value must raise before any is applied
-            self._codec.decode(change.kv.value)
+            if self._queue.is_waiter(change.kv):
+                self._codec.decode(change.kv.value)
         events = []
         for _, changes in groupby(response.events, lambda change: change.kv.mod_revision):
+            may_matter = False  # a write to one of many other keys must not cost a scan of all
             for change in changes:
                 self._source.apply(change)
-            events += self._update_leader()
+                is_leaders = self._leader is not None and change.kv.key == self._leader.key
+                may_matter |= is_leaders or self._queue.is_waiter(change.kv)
+            if may_matter:
+                events += self._update_leader()
         return events
 
     def _new_source(self) -> ListWatch[KeyValue]:
@@ -211,12 +216,12 @@ class LeaderFeed[T: str | bytes = str](_ListFeed[KeyValue, T]):
 
     def _update_leader(self) -> list[Event[T]]:
         """Return an event if the leader or its value has changed."""
-        first = min(self._source.contents.values(), key=lambda kv: kv.create_revision, default=None)
-        leader = first if first is not None and is_waiter(self._name, first) else None
+        waiters = filter(self._queue.is_waiter, self._source.contents.values())
+        leader = min(waiters, key=lambda kv: kv.create_revision, default=None)
         if leader == self._leader:
             return []
         self._leader, decode = leader, self._codec.decode
-        name = self._codec.decode_key(self._name)
+        name = self._codec.decode_key(self._queue.name)
         value = decode(b"" if leader is None else leader.value)
         return [Event(name, value, leader is None, self._source.revision)]
 

@@ -73,29 +73,41 @@ class AsyncRegistration(Resource):
         written as soon as possible. A value that the cluster rejects raises, and changes nothing.
         """
         value = self._context.codec.encode(value)
-        async with self._writing:
-            if self._context.is_closed:
-                raise ClientClosedError
-            if self._has_ended:
-                raise RuntimeError("this registration is closed")
-            self._started(self._task)
-            check_process(self._process, "registration")
-            before = self._value, self._is_pending
-            self._value, self._is_pending = value, True
-            try:
-                return await self._write()
-            except TransientError, LeaseNotFoundError:
-                return False
-            except WireError:
-                self._value, self._is_pending = before
-                raise
-            finally:
-                if self._is_pending:
-                    self._updates.fire()
+        self._check_open()
+        if (patience := self._client._patience).left_s > 0:
+            async with patience.limit(), self._writing:
+                self._check_open()
+                return await self._update(value)
+        self._value, self._is_pending = value, True
+        self._updates.fire()
+        return False
 
     async def close(self) -> None:
         """Delete the key if it is still ours. In an outage, that goes on in the background."""
         await self.__aexit__()
+
+    def _check_open(self) -> None:
+        if self._context.is_closed:
+            raise ClientClosedError
+        if self._has_ended:
+            raise RuntimeError("this registration is closed")
+        self._started(self._task)
+        check_process(self._process, "registration")
+
+    async def _update(self, value: bytes) -> bool:
+        before = self._value, self._is_pending
+        self._value, self._is_pending = value, True
+        try:
+            return await self._write()
+        except TransientError, LeaseNotFoundError:
+            return False
+        except WireError:
+            if self._value == value:
+                self._value, self._is_pending = before
+            raise
+        finally:
+            if self._is_pending:
+                self._updates.fire()
 
     async def _start(self) -> None:
         activity = f"the registration of {self._key!r}"
@@ -175,15 +187,17 @@ class AsyncRegistration(Resource):
         key, kv, lease_id = self._key, self._client.kv, self._started(self._keep_alive).lease_id
         while True:
             found = next(iter((await kv.get(key)).kvs), KeyValue())
+            self._client._patience.on_response()
             if found.mod_revision and not self._is_ours(found):
                 return False
             self._follow(found)
-            revision = found.mod_revision
-            if self._is_pending or (found.lease, found.value) != (lease_id, self._value):
+            revision, value = found.mod_revision, self._value
+            if self._is_pending or (found.lease, found.value) != (lease_id, value):
                 # The comparison also keeps a delayed write from undoing a later one.
                 txn = kv.txn().when(compare_mod(key, "=", revision))
-                response = await txn.then(op_put(key, self._value, lease=lease_id)).commit()
-                if not response.succeeded:
+                response = await txn.then(op_put(key, value, lease=lease_id)).commit()
+                # An `update` that has stopped waiting for this write may have left a newer value.
+                if not response.succeeded or value != self._value:
                     continue
                 revision = response.header.revision
             self._revision, self._is_pending = revision, False

@@ -205,7 +205,7 @@ async def cache(scene: Scene) -> None:
 async def after_a_holder(scene: Scene, acquire: Callable[[], Awaitable[Any]]) -> None:
     """Acquire and release while another holds the lock, who leaves once it is being watched."""
     holder = scene.name + b"/0"
-    await scene.direct.kv.put(holder)
+    await scene.direct.kv.put(holder, lease=(await scene.direct.leases.grant(TTL_S)).ID)
 
     async def leave() -> None:
         await scene.until("Watch")
@@ -245,11 +245,11 @@ async def mutex(scene: Scene) -> None:
 
 
 async def observe(scene: Scene) -> None:
-    key = scene.name + b"/0"
-    await scene.direct.kv.put(key, b"1")
+    key, lease = scene.name + b"/0", (await scene.direct.leases.grant(TTL_S)).ID
+    await scene.direct.kv.put(key, b"1", lease=lease)
     async with aclosing(Election(scene.etcd.client, 1, scene.name).observe()) as leaders:
         assert (await anext(leaders)).kvs[0].value == b"1"
-        await scene.direct.kv.put(key, b"2")
+        await scene.direct.kv.put(key, b"2", lease=lease)
         assert (await anext(leaders)).kvs[0].value == b"2"
 
 

@@ -36,6 +36,7 @@ def elect(call: Context) -> None:
     name = to_bytes(call.args[0])
 
     async def body(session: Session) -> None:
+        session.client.claims.counts_every_key = True
         opened = session.client.session()
         async with until_interrupted(opened) as interrupted:
             election = opened.election(name)

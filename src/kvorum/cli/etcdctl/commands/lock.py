@@ -54,6 +54,7 @@ def lock(call: Context) -> None:
     async def body(session: Session) -> None:
         # A command may take any time to end.
         grace_s = None if words else RELEASE_S_MAX
+        session.client.claims.counts_every_key = True
         opened = session.client.session(ttl_s=call.get_int("ttl"))
         async with until_interrupted(opened, grace_s) as interrupted:
             hold = await unless_interrupted(interrupted, opened.lock(name).acquire())
