@@ -17,7 +17,7 @@ from kvorum import (
     RequestError,
     UnavailableError,
 )
-from kvorum.client import lease
+from kvorum.client import lease, patience
 from kvorum.facade import recovery
 from kvorum.proto.auth_pb2 import Permission
 from kvorum.testing import EtcdCluster
@@ -137,7 +137,8 @@ def test_first_attempt_raises_if_no_member_is_reachable() -> None:
 
 
 @pytest.mark.slow
-def test_key_expires_if_its_client_is_closed_in_an_outage() -> None:
+def test_key_expires_if_its_client_is_closed_in_an_outage(monkeypatch) -> None:
+    monkeypatch.setattr(patience, "TOTAL_S", 0)
     with start_server() as server:
         with Etcd(server.target, timeout_s=30) as etcd, etcd.register("k", "v", ttl_s=2):
             server.kill9()
