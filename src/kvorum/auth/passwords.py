@@ -17,10 +17,28 @@ COST: Final = 10
 REMEMBERED_MAX: Final = 10_000
 """The size of the cache of verified passwords."""
 
+_COST: Final = slice(4, 6)
+_SALT: Final = slice(7, 29)
+"""The fields of a hash, which begins with `$2a$10$`."""
+
 
 def hash_password(password: bytes, cost: int = COST) -> bytes:
     """Hash a password with a new salt. Deliberately slow: 50 ms or more."""
     return bcrypt.hashpw(password[:PASSWORD_BYTES_MAX], bcrypt.gensalt(cost, b"2a"))
+
+
+def rehash_password(password: bytes, old: bytes, cost: int = COST) -> bytes:
+    """Hash a user's next password. The same text keeps its salt, which `is_same_password` sees."""
+    if not is_password(password, old):
+        return hash_password(password, cost)
+    if old[_COST] == b"%02d" % cost:
+        return old
+    return bcrypt.hashpw(password[:PASSWORD_BYTES_MAX], b"$2a$%02d$" % cost + old[_SALT])
+
+
+def is_same_password(old: bytes, new: bytes) -> bool:
+    """Return whether two hashes are known to be of one text, as `rehash_password` leaves them."""
+    return old == new or (old[_SALT] == new[_SALT] and old[_COST] != new[_COST])
 
 
 def is_password(password: bytes, hashed: bytes) -> bool:

@@ -14,8 +14,9 @@ from typing import Final, final
 
 from google.protobuf.message import DecodeError as ProtobufDecodeError
 
+from kvorum.auth.account import Account
 from kvorum.auth.logouts import Logouts
-from kvorum.auth.passwords import COST, hash_password
+from kvorum.auth.passwords import COST, rehash_password
 from kvorum.auth.permissions import UserPermissions
 from kvorum.errors import (
     Code,
@@ -112,6 +113,7 @@ class AuthStore:
         self._logged_out = logged_out
         self._orders_by_end = orders_by_end
         self._rights: dict[bytes, UserPermissions | None] = {}
+        self._accounts: dict[bytes, Account] = {}
         self.logouts = Logouts(backend)
         self._complete_since = 0
         """The revision since which this process has seen every change."""
@@ -133,8 +135,22 @@ class AuthStore:
             self._complete_since = self.revision
             if known:
                 self._logged_out(None)
+        for name, account in list(self._accounts.items()):
+            row = backend.get(AUTH_USERS, name)
+            if row is None:
+                self._accounts.pop(name).is_deleted = True
+            elif self.revision == known:  # before 3.5, the leader has the same text with its salt
+                account.hashed = self._parsed(User, row).password
+            else:
+                account.set_password(self._parsed(User, row).password)
 
     # Reads.
+
+    def account(self, name: bytes) -> Account | None:
+        """Return an object that follows a user's changes, or None if the user does not exist."""
+        if name not in self._accounts and (row := self._backend.get(AUTH_USERS, name)):
+            self._accounts[name] = Account(self._parsed(User, row).password)
+        return self._accounts.get(name)
 
     def user_names(self) -> list[bytes]:
         return self._names(AUTH_USERS)
@@ -232,6 +248,8 @@ class AuthStore:
             raise InvalidAuthMgmtError
         self.user(request.name)
         self._backend.delete(AUTH_USERS, request.name)
+        if account := self._accounts.pop(request.name, None):
+            account.is_deleted = True
         self._changed()
         self._log_out(request.name)
 
@@ -239,6 +257,8 @@ class AuthStore:
         user = self.user(request.name)
         user.password = _password(request, user, self._bcrypt_cost)
         self._put_user(user)
+        if account := self._accounts.get(request.name):
+            account.set_password(user.password)
         self._changed()
         self._log_out(request.name)
 
@@ -378,7 +398,7 @@ def _password(
     if request.password and not request.hashedPassword:
         # 3.4 members propose the plaintext, and each member hashes it with its own salt. This
         # blocks the event loop, but such clusters and new users are both rare.
-        return hash_password(request.password, cost)
+        return rehash_password(request.password, user.password, cost)
     text = request.hashedPassword.translate(None, b"\r\n")
     if _BASE64.fullmatch(text) is None:
         raise StatusError(

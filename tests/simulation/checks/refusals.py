@@ -129,6 +129,13 @@ def _is_explained_status(sim: Simulation, visit: Visit, error: StatusError) -> b
     """These errors have no class."""
     call = visit.call
     name = call.method.partition("/")[2]
+    if "the password was changed" in error.message or "the user was deleted" in error.message:
+        states = list(answers.since(sim.oracle, call.applied_index))
+        first, last = states[0].auth, states[-1].auth
+        # Before 3.5 each member has its own salts, so any change may look like a new password.
+        has_own_salts = any((state.version or 4) == 4 for state in states)
+        is_changed = first.revision != last.revision
+        return first.logged_out != last.logged_out or (has_own_salts and is_changed)
     if "reopen the stream" in error.message:
         return len({one.auth.enabled for one in answers.since(sim.oracle, call.applied_index)}) > 1
     if error.status == Code.INTERNAL and call.machine.disk.errors:

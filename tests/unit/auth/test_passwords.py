@@ -1,5 +1,13 @@
+import bcrypt
+
 from kvorum.auth import passwords
-from kvorum.auth.passwords import PasswordCache, hash_password, is_password
+from kvorum.auth.passwords import (
+    PasswordCache,
+    hash_password,
+    is_password,
+    is_same_password,
+    rehash_password,
+)
 
 
 def test_hash_matches_only_its_password() -> None:
@@ -20,3 +28,13 @@ def test_verified_password_is_cached_per_hash(monkeypatch) -> None:  # type: ign
     monkeypatch.setattr(passwords, "REMEMBERED_MAX", 1)
     known.add(b"new", b"other hash")
     assert not known.has(b"secret", b"hash")
+
+
+def test_rehash_is_known_as_the_same_only_for_the_same_text() -> None:
+    old = hash_password(b"a", 4)
+    assert rehash_password(b"a", old, 4) == old
+    costlier = rehash_password(b"a", old, 5)
+    assert (costlier[:7], is_password(b"a", costlier)) == (b"$2a$05$", True)
+    assert is_same_password(old, costlier)
+    for other in (rehash_password(b"b", old, 4), bcrypt.hashpw(b"b", old), b""):
+        assert not is_same_password(old, other)

@@ -69,6 +69,10 @@ class Access(AuthGate, Protocol):
         """Return the name of the caller's user. Empty without one, or once the token has ended."""
         ...
 
+    def has_certificate(self) -> bool:
+        """Return whether the caller has logged in with a certificate, and not with a token."""
+        ...
+
     def without_token(self) -> Access:
         """Return the access of the caller's user, which outlasts the caller's token."""
         ...
@@ -101,6 +105,9 @@ class OpenAccess:
 
     def user_name(self) -> bytes:
         return b""
+
+    def has_certificate(self) -> bool:
+        return False
 
     def without_token(self) -> Access:
         return self
@@ -170,6 +177,9 @@ class CallerAccess:
 
     def user_name(self) -> bytes:
         return self._caller().user
+
+    def has_certificate(self) -> bool:
+        return self._caller().has_certificate
 
     def without_token(self) -> Access:
         return CallerAccess(self._parts, partial(Caller, self.user_name()))

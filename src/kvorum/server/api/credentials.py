@@ -9,12 +9,12 @@ no bcrypt. JWTs are signed in a queue of their own, or that retry would wait as 
 import asyncio
 import os
 from base64 import b64encode
+from contextlib import suppress
 from functools import partial
 from typing import Final
 
-from kvorum.auth import hash_password
 from kvorum.auth.jwt_token import JwtTokens
-from kvorum.auth.passwords import PasswordCache, dummy_hash, is_password
+from kvorum.auth.passwords import PasswordCache, dummy_hash, is_password, rehash_password
 from kvorum.auth.simple_token import new_token_secret
 from kvorum.auth.validation import check_change
 from kvorum.errors import (
@@ -144,7 +144,12 @@ class Credentials:
             check_change(request)
         if self._state.usable_version < HASHED_PASSWORD.since:
             return
-        work = partial(hash_password, request.password, self._options.bcrypt_cost)
+        old = b""
+        if isinstance(request, AuthUserChangePasswordRequest):
+            await self._reads.wait_linearizable()  # or the same text could look like a new one
+            with suppress(UserNotFoundError):  # the apply reports that
+                old = self._state.auth.user(request.name).password
+        work = partial(rehash_password, request.password, old, self._options.bcrypt_cost)
         hashed = await self._hash_slots.run_on_thread(request.name, work)
         request.hashedPassword = b64encode(hashed)
         request.ClearField("password")

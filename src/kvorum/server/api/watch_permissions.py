@@ -1,4 +1,4 @@
-"""Ends the watches whose users have lost the permission to read their keys.
+"""Ends the watches whose users have lost the permission to read their keys, or their password.
 
 Stock checks a watch only when it is created. Here a timer checks all watchers again after users or
 roles have changed, so writes cost nothing extra, and neither does a cluster without RBAC.
@@ -6,15 +6,20 @@ roles have changed, so writes cost nothing extra, and neither does a cluster wit
 The user is judged, never the token: clients rely on a watch that outlives its token, and a JWT
 turns stale at every change of any user. A watcher is cancelled only if two rounds in a row deny it,
 because some tools change a role by revoking its permissions and granting them again.
+
+A stream ends as a whole once its user has a new password, or was deleted and exists again. Its
+client may know the new password, so it is told to reopen the stream, and loses no event.
 """
 
 from collections.abc import Callable, Iterator
+from contextlib import suppress
 from functools import partial
 from typing import Final, final
 
-from kvorum.auth import AuthInfo
+from kvorum.auth import AuthInfo, AuthStore
+from kvorum.auth.account import Account
 from kvorum.clock import monotonic_s
-from kvorum.errors import CorruptionError, PermissionDeniedError
+from kvorum.errors import CorruptionError, PermissionDeniedError, StatusError
 from kvorum.logs.logger import Logger
 from kvorum.mvcc.watch.stream import Watcher, WatchStream
 from kvorum.proto.alarms import damage_status
@@ -34,18 +39,42 @@ _DENIED: Final = status_text(PermissionDeniedError())
 class WatchGuard:
     """The `WatchAuthorizer` of a client's stream. It remembers the user beyond the token's end."""
 
-    __slots__ = ("_access", "sink", "user")
+    __slots__ = ("_access", "_account", "_auth", "_password_changes", "sink", "user")
 
-    def __init__(self, access: Access, sink: WatchSink) -> None:
+    def __init__(self, access: Access, auth: AuthStore, sink: WatchSink) -> None:
         self._access = access
+        self._auth = auth
         self.sink = sink
         self.user = b""
         """Empty if all of its watches were created anonymously, before `auth enable`."""
+        self._account: Account | None = None
+        self._password_changes: int | None = None
+        """Those of the account at the login; None for a login by certificate."""
 
     def __call__(self, request: WatchCreateRequest) -> str | None:
         refusal = self._access.watch_refusal(request)
-        self.user = self.user or self._access.user_name()
+        # Any change of a password ends its tokens, so a valid token is of the present password.
+        if self._account is None and (user := self._access.user_name()):
+            self.user = user
+            with suppress(CorruptionError):  # a damaged user was refused, and the member knows
+                self._account = self._auth.account(user)
+            if self._account is not None and not self._access.has_certificate():
+                self._password_changes = self._account.password_changes
         return refusal
+
+    def find_reopen_error(self) -> StatusError | None:
+        """Return the stream's end, if its client must log in again. Raises CorruptionError."""
+        account = self._account
+        if not self.user:  # its client may have credentials, and uses them for a new stream
+            return reopen_error()
+        if account is None:
+            return None
+        if account.is_deleted:  # without a successor, the watchers are denied for good
+            is_back = self._auth.permissions_of(self.user) is not None
+            return reopen_error("the user was deleted") if is_back else None
+        if self._password_changes in {None, account.password_changes}:
+            return None
+        return reopen_error("the password was changed")
 
 
 @final
@@ -94,10 +123,13 @@ class WatchPermissions:
         for stream in self._state.hub.streams():
             guard = stream.authorize
             if isinstance(guard, WatchGuard) and stream.watchers and self._state.auth.enabled:
-                if guard.user:
-                    yield from self._check_watchers(stream, guard.user, denied_before)
-                else:  # its client may have credentials, and uses them for a new stream
-                    guard.sink.fail(reopen_error())
+                try:
+                    if error := guard.find_reopen_error():
+                        guard.sink.fail(error)
+                    else:
+                        yield from self._check_watchers(stream, guard.user, denied_before)
+                except CorruptionError:
+                    stream.fail(damage_status())
             yield
         if self._cancelled_count:
             self._log.warn("canceled watches without permission", count=self._cancelled_count)
@@ -117,7 +149,4 @@ class WatchPermissions:
                 elif watcher.home is not None:  # else it has ended already
                     stream.cancel(watcher.watch_id, _DENIED)
                     self._cancelled_count += 1
-            except CorruptionError:
-                stream.fail(damage_status())
-                return
             yield

@@ -119,10 +119,9 @@ class Caller(NamedTuple):
     """As in stock, a certificate is a login even without a common name: that of no known user."""
 
 
-def reopen_error() -> StatusError:
-    """Return the end of a stream that began before `auth enable`. Clients retry on its code."""
-    text = "etcdserver: authentication was enabled; reopen the stream"
-    return StatusError(Code.UNAVAILABLE, text)
+def reopen_error(reason: str = "authentication was enabled") -> StatusError:
+    """Return the end of a stream whose client must log in again. Clients retry on its code."""
+    return StatusError(Code.UNAVAILABLE, f"etcdserver: {reason}; reopen the stream")
 
 
 class AuthGate(Protocol):

@@ -17,7 +17,7 @@ from tests.unit.server.api.test_authorization import enable_auth
 
 class Sink:
     def __init__(self, api, keys):
-        self.cancelled = []
+        self.cancelled, self.error = [], None
         self.stream = api.new_watch_stream(self)
         for key in keys:
             self.stream.handle(rpc.WatchRequest(create_request={"key": key}))
@@ -26,6 +26,10 @@ class Sink:
         if (response := rpc.WatchResponse.FromString(message)).canceled:
             self.cancelled.append(response.watch_id)
         return True
+
+    def fail(self, error):
+        self.error = error.message
+        self.stream.close()
 
     send_parts = None  # there are no events
 
@@ -69,6 +73,44 @@ async def test_watch_is_cancelled_only_if_two_rounds_in_a_row_deny_it(server, st
     assert not sink.cancelled
     start_round()
     assert sink.cancelled == [0]
+
+
+async def set_password(server, text):
+    request = auth.AuthUserChangePasswordRequest(name=b"ann", password=text)
+    await as_root(server).user_change_password(request)
+
+
+async def add_ann_again(server):
+    root = as_root(server)
+    await root.change_auth("auth_user_delete", auth.AuthUserDeleteRequest(name=b"ann"))
+    await root.user_add(auth.AuthUserAddRequest(name=b"ann", password=b"first"))
+    grant = auth.AuthUserGrantRoleRequest(user=b"ann", role=b"ann")
+    await root.change_auth("auth_user_grant_role", grant)
+
+
+async def test_stream_ends_only_if_its_login_s_password_has_changed(server, start_round):
+    await add_ann_again(server)
+    by_password = watch_as_ann(server, b"a")
+    by_certificate = Sink(server.callers.api(lambda: Caller(b"ann", has_certificate=True)), [b"a"])
+    await set_password(server, b"first")
+    start_round()
+    assert by_password.error is None
+    await set_password(server, b"second")
+    later = watch_as_ann(server, b"a")
+    start_round()
+    assert by_password.error == "etcdserver: the password was changed; reopen the stream"
+    assert (by_certificate.error, later.error) == (None, None)
+
+
+async def test_stream_ends_if_its_user_was_deleted_between_two_rounds(server, start_round):
+    await add_ann_again(server)
+    callers = Caller(b"ann"), Caller(b"ann", has_certificate=True)
+    sinks = [Sink(server.callers.api(lambda caller=caller: caller), [b"a"]) for caller in callers]
+    await add_ann_again(server)
+    later = watch_as_ann(server, b"a")
+    start_round()
+    assert {sink.error for sink in sinks} == {"etcdserver: the user was deleted; reopen the stream"}
+    assert later.error is None
 
 
 async def test_watch_of_the_member_itself_is_never_checked(server, start_round):
