@@ -1,14 +1,20 @@
 """Running members and proxies enforce what `kvorum pki revoke` has done."""
 
+import operator
 import shutil
-from contextlib import ExitStack, chdir
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import ExitStack, chdir, closing, suppress
 from dataclasses import dataclass
 from pathlib import Path
 from random import Random
+from threading import Event
 
 import pytest
 
+from kvorum import Etcd
 from kvorum.cli.kvorum.program import run
+from kvorum.durable import replace_file
+from kvorum.errors import UnavailableError
 from kvorum.tls.authority import Usage
 from tests.support.bare_clients import Http1, Http2, request_of, tls_context
 from tests.support.certificates import Certificates, Pair
@@ -21,6 +27,8 @@ from tests.support.waiting import wait_until
 
 BOTH = ("http", "https")
 NODES = ("kubeadm n1", "kubeadm n2")
+PATIENT = "--election-timeout=5000"
+"""A busy machine must not cause an election."""
 STEPS = 30
 ROTATION = ("trust", "renew", "finish")
 
@@ -89,6 +97,70 @@ def test_member_drops_a_revoked_peer_until_that_has_a_new_pair(tmp_path: Path) -
         cluster.close()
 
 
+@pytest.mark.extended
+@pytest.mark.parametrize("order", ["revoke, replace", "replace, revoke"])
+def test_key_change_of_all_members_loses_no_write_and_no_leader(tmp_path: Path, order: str) -> None:
+    made, pki = Certificates(tmp_path), tmp_path / "ca"
+    names, crl = ("m0", "m1", "m2"), made.crl()
+    hosts = [f"{name}=127.0.0.1" for name in names]
+    pairs = [Pair(tmp_path / f"{name}.crt", tmp_path / f"{name}.key") for name in names]
+
+    def run_pki(*words: object) -> None:
+        assert run(["pki", *map(str, words), f"--dir={pki}"]) == 0
+
+    def replace_pairs() -> None:
+        run_pki("issue", "server", *hosts, "--overwrite")
+        for path in (path for pair in pairs for path in pair):
+            replace_file(path, (pki / path.name).read_bytes(), mode=0o600)
+
+    replace_pairs()
+    old = shutil.copytree(pki, tmp_path / "old")
+    with closing(Cluster(tmp_path, [])) as cluster, ThreadPoolExecutor(len(names)) as pool:
+        for pair in pairs:
+            flags = [*made.flags(pair, "peer-"), f"--peer-crl-file={crl}"]
+            cluster.add_server("kvorum", flags=[*flags, PATIENT], peer_scheme="https")
+        cluster.start()
+        cluster.wait_healthy()
+        term, is_over = cluster.status(0).raftTerm, Event()
+        written: list[list[str]] = [[] for _ in names]
+
+        def write(index: int) -> None:
+            with Etcd(cluster.endpoints[index]) as etcd:
+                while not is_over.is_set():
+                    with suppress(UnavailableError, TimeoutError):  # it was on a closed connection
+                        etcd.put(key := f"{index}/{len(written[index])}", "")
+                        written[index].append(key)
+
+        def wait_for_writes() -> None:
+            goals = [len(keys) + 50 for keys in written]
+            wait_until(lambda: all(map(operator.ge, map(len, written), goals, strict=True)))
+
+        writers = [pool.submit(write, index) for index in range(len(names))]
+        try:
+            wait_for_writes()
+            if order == "revoke, replace":
+                run_pki("revoke", *(pki / f"{name}.crt" for name in names))
+                replace_pairs()
+            else:
+                replace_pairs()
+                run_pki("revoke", *(old / f"{name}.crt" for name in names))
+            replace_file(crl, (pki / "ca.crl").read_bytes())
+            for member in cluster.members:
+                wait_until(lambda member=member: "of a revoked certificate" in member.log_text())
+            wait_for_writes()
+        finally:
+            is_over.set()
+        for writer in writers:
+            writer.result()
+        stolen = tls_context(made.ca, Pair(old / "m0.crt", old / "m0.key"))
+        for index, member in enumerate(cluster.members):
+            with Etcd(cluster.endpoints[index]) as etcd:
+                assert {key for keys in written for key in keys} <= set(etcd.get_prefix(""))
+            assert cluster.status(index).raftTerm == term
+            with Http1(member.peer_port, stolen) as connection:
+                assert not responds(connection)
+
+
 @dataclass
 class Issued:
     """A pair in the hands of its holder, who has connected with it."""
@@ -97,23 +169,30 @@ class Issued:
     name: tuple[str, str]
     """The file name, and the node if nodes share that."""
     ca: int
+    key: bytes
     connection: Http1
     is_revoked: bool = False
 
 
 class Model:
-    """A member trusts `pki/ca.crt` and loads `pki/ca.crl`. Its own pair has another CA."""
+    """A member trusts `pki/ca.crt` and a copy of `pki/ca.crl`. Its own pair has another CA."""
 
     def __init__(self, stack: ExitStack) -> None:
         self.stack, self.own = stack, Certificates(Path("own").absolute())
         assert run(["pki", "init"]) == 0
-        pki = Path("pki").absolute()
+        pki, self.deployed = Path("pki").absolute(), Path("deployed.crl").absolute()
+        self.crls: list[bytes] = []
+        self.deploy_crl()
         flags = [*self.own.flags(self.own.pair("m1", usage=Usage.SERVER))]
-        flags += [f"--trusted-ca-file={pki}/ca.crt", f"--client-crl-file={pki}/ca.crl"]
+        flags += [f"--trusted-ca-file={pki}/ca.crt", f"--client-crl-file={self.deployed}"]
         self.server = stack.enter_context(start_server(extra_flags=flags, client_schemes=BOTH))
         self.issued: list[Issued] = []
         self.files: dict[Path, Issued] = {}
         self.rotation_steps, self.node = 0, ""
+
+    def deploy_crl(self) -> None:
+        self.crls.append(Path("pki/ca.crl").read_bytes())
+        replace_file(self.deployed, self.crls[-1])
 
     def is_trusted(self, one: Issued) -> bool:
         return one.ca >= self.rotation_steps // 3
@@ -128,6 +207,8 @@ class Model:
         """Run a command, and hand out each pair that it has written."""
         print("$ kvorum pki", *words)
         assert run(["pki", *map(str, words)]) == (0 if succeeds else 1)
+        if Path("pki/ca.crl").exists():
+            self.deploy_crl()
         for path in sorted({*Path().glob("*.crt"), *Path("pki").glob("*.crt")}):
             known = self.files.get(path)
             if path.stem == "ca" or (known and known.pair.cert.read_bytes() == path.read_bytes()):
@@ -139,7 +220,8 @@ class Model:
             name = path.name, self.node if len(path.stem) > 1 else ""
             connection = self.stack.enter_context(self.connect(pair))
             assert responds(connection)
-            self.issued.append(Issued(pair, name, (self.rotation_steps + 1) // 3, connection))
+            ca = (self.rotation_steps + 1) // 3
+            self.issued.append(Issued(pair, name, ca, pair.key.read_bytes(), connection))
             self.files[path] = self.issued[-1]
 
     def issue(self, random: Random) -> None:
@@ -155,9 +237,18 @@ class Model:
     def revoke(self, random: Random) -> None:
         copies = [(one.pair.cert, one) for one in self.issued]
         path, chosen = random.choice(random.choice([copies, list(self.files.items())]))
-        self.pki("revoke", path, succeeds=self.is_trusted(chosen))
-        for one in self.issued:
-            one.is_revoked |= one.name == chosen.name and self.is_trusted(chosen)
+        unnamed = [one for file, one in self.files.items() if file != path]
+        is_in_use = any(one.key == chosen.key and self.is_accepted(one) for one in unnamed)
+        succeeds = self.is_trusted(chosen) and not is_in_use
+        self.pki("revoke", path, succeeds=succeeds)
+        earlier = self.issued[: self.issued.index(chosen)]
+        for one in self.issued if succeeds else ():
+            one.is_revoked |= one.key == chosen.key or (one.name == chosen.name and one in earlier)
+
+    def lose_crl(self, random: Random) -> None:
+        Path("pki/ca.crl").unlink(missing_ok=True)
+        if random.random() < 0.5:
+            Path("pki/ca.crl").write_bytes(random.choice(self.crls))
 
     def rotate(self, _: Random) -> None:
         self.rotation_steps += 1
@@ -174,7 +265,7 @@ class Model:
 
 
 @rounds(1, 5)
-def test_pair_is_accepted_unless_its_name_was_revoked_or_its_ca_removed(
+def test_pair_is_accepted_unless_a_revocation_covers_it_or_its_ca_was_removed(
     tmp_path: Path, count: int
 ) -> None:
     for seed in seeds(count):
@@ -183,8 +274,8 @@ def test_pair_is_accepted_unless_its_name_was_revoked_or_its_ca_removed(
         with chdir(folder), ExitStack() as stack:
             model = Model(stack)
             model.issue(random)
-            actions = [model.issue, model.renew, model.revoke, model.rotate]
-            for action in random.choices(actions, (3, 3, 2, 2), k=STEPS):
+            actions = [model.issue, model.renew, model.revoke, model.rotate, model.lose_crl]
+            for action in random.choices(actions, (3, 3, 3, 2, 2), k=STEPS):
                 action(random)
                 model.check_new_connections()
             model.check_open_connections()

@@ -56,6 +56,18 @@ def test_doctor_names_the_member_and_the_missing_name(
     assert not findings(member.client_url, *checks)
 
 
+def test_doctor_says_that_a_member_s_own_certificate_is_revoked(tmp_path: Path) -> None:
+    made = Certificates(tmp_path)
+    flags = [*made.flags(made.peer, "peer-"), f"--peer-crl-file={made.crl(made.client)}"]
+    with start_server(extra_flags=flags, peer_scheme="https") as server:
+        made.crl(made.peer)
+        text = f"{server.name} uses a revoked certificate, {made.peer.cert}"
+        found = findings(server.client_url, "revoked certificate", code=FAILED)
+        assert found == [("problem", server.name, text)]
+        made.pair("peer")
+        assert not findings(server.client_url, "revoked certificate")
+
+
 @pytest.mark.extended
 @KINDS
 def test_members_may_allow_only_each_others_names(

@@ -6,7 +6,6 @@ from datetime import UTC, datetime, timedelta
 from enum import Enum
 from ipaddress import ip_address
 from pathlib import Path
-from typing import NamedTuple
 
 from cryptography import x509
 from cryptography.hazmat.primitives.serialization import Encoding
@@ -15,9 +14,12 @@ from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 from kvorum.durable import replace_file
 from kvorum.errors import ConfigError
 from kvorum.presence import path_exists
-from kvorum.tls.history import History
+from kvorum.tls.coverage import Revocation, find_covered
+from kvorum.tls.der import Outline, quoted_name
+from kvorum.tls.history import Copy, History
 from kvorum.tls.issuer import CLOCK_SKEW, Signer, is_signed_by, key_usage, new_key, sign_ca
 from kvorum.tls.pem import SigningKey, read_certs, read_crl, read_key, write_certs, write_key
+from kvorum.tls.serials import RANDOM_SERIAL_MIN
 
 
 class Usage(Enum):
@@ -35,25 +37,13 @@ kubeadm keeps it in the parent of etcd's PKI directory.
 """
 
 
-type Files = dict[x509.Certificate, Path]
-"""Certificates, each with a file that has it."""
-
-
-class Revocation(NamedTuple):
-    """The certificates that a revocation has considered."""
-
-    revoked: Files
-    spared: Files
-    """Those of the same file names that stay valid, because they have another subject."""
-
-
 class Authority:
     """A CA in a directory.
 
     ca.crt    the trust bundle: the CA certificate, and a second one during a rotation
     ca.key    the private key
     ca.crl    the certificate revocation list
-    issued/   a copy of each certificate that it has issued or overwritten
+    issued/   a copy of each certificate that it has issued or overwritten, and of each revocation
     """
 
     def __init__(
@@ -67,7 +57,7 @@ class Authority:
         public = key.public_key()
         self.cert = next(cert for cert in trusted if cert.public_key() == public)
         self._signer = Signer(self.cert, key)
-        self._history = History(directory / "issued")
+        self._history = History(directory)
 
     @classmethod
     def create(
@@ -184,8 +174,8 @@ class Authority:
             ConfigError: The CA did not sign it, or has revoked it.
             OSError
         """
-        cert = self._read_own(path)
-        if cert.serial_number in read_crl(self.crl_path):
+        cert = self.read_own(path)
+        if cert.serial_number in self.revocations():
             raise ConfigError(f"{path}: this was revoked; issue a new one")
         return cert
 
@@ -195,7 +185,7 @@ class Authority:
         Raises:
             ConfigError, OSError
         """
-        revoked = read_crl(self.crl_path)
+        revoked = self.revocations()
         found = []
         for path in self._files():
             cert = read_certs(path)[0]
@@ -203,53 +193,81 @@ class Authority:
                 found.append(path)
         return found
 
-    def revoke(self, paths: Iterable[Path]) -> Revocation:
-        """Add certificates to `ca.crl`, with all others of the same file name and subject.
+    def revocations(self) -> dict[int, datetime]:
+        """Return the dates of all revocations, by serial number.
 
-        That includes those that have expired, or whose CA was removed: they may still have open
-        connections.
+        `ca.crl` gets carried around, so it may be missing or old. The history counts too, and so
+        do this CA's other lists in the directory, such as the one that a kubeadm node has deployed.
 
         Raises:
             ConfigError, OSError
         """
-        revoked, others = self._find_namesakes({path: self._read_own(path) for path in paths})
-        now = datetime.now(UTC)
-        listed = {cert.serial_number: now for cert in revoked} | read_crl(self.crl_path)
-        # DER, not PEM: with a PEM CRL, stock members from 3.6 on reject every client.
-        replace_file(self.crl_path, self._signer.sign_crl(listed).public_bytes(Encoding.DER))
+        name = Outline(self.cert.public_bytes(Encoding.DER)).subject
+        dates = _read_dates(self._history.crl_paths())
+        for path in sorted(self.directory.glob("*.crl")):
+            for serial, issuer, since in read_crl(path):
+                if issuer == name or (path == self.crl_path and serial >= RANDOM_SERIAL_MIN):
+                    dates.setdefault(serial, since)
+                elif path == self.crl_path:  # signed by this CA, it would mean another certificate
+                    raise ConfigError(
+                        f"{path}: it has a list of another CA, {quoted_name(issuer)}; move that "
+                        "list to a file of its own"
+                    )
+        return dates
+
+    def reconcile_revocations(self) -> None:
+        """Give both the history and `ca.crl` the revocations that they lack.
+
+        Raises:
+            ConfigError, OSError
+        """
+        dates = self.revocations()
+        self._record(dates)
+        if dates.keys() - _read_dates(filter(path_exists, [self.crl_path])):
+            self._write_crl(dates)
+
+    def revoke(self, paths: Iterable[Path]) -> Revocation:
+        """Add certificates to `ca.crl`, with the others that they cover (`tls.coverage`).
+
+        That includes those that have expired, or whose CA was removed: they may still have open
+        connections. Without `paths`, the list is only signed again.
+
+        Raises:
+            ConfigError, OSError
+        """
+        named = [Copy(self.read_own(path), path, path.name) for path in paths]
+        dates, now = self.revocations(), datetime.now(UTC)
+        revoked, others = self._find_covered(named, dates) if named else ({}, {})
+        dates = {cert.serial_number: now for cert in revoked} | dates
+        self._record(dates)
+        self._write_crl(dates)
         spared = {
             cert: path
             for cert, path in others.items()
-            if cert.serial_number not in listed
+            if cert.serial_number not in dates
             and cert.not_valid_after_utc > now
             and self._has_signed(cert)
         }
         return Revocation(revoked, spared)
 
-    def _find_namesakes(self, given: Mapping[Path, x509.Certificate]) -> tuple[Files, Files]:
-        """Return all certificates of the given file names: of the given subjects, and of others."""
-        copies = self._history.copies()
-        subjects = {cert.serial_number: cert.subject for cert in given.values()}
-        wanted = {(path.name, cert.subject) for path, cert in given.items()}
-        # A given file may be a renamed copy.
-        wanted |= {
-            (one.file_name, subjects[one.serial]) for one in copies if one.serial in subjects
-        }
-        names = {name for name, _ in wanted}
-        found = [(name, read_certs(path)[0], path) for path, name, _ in copies if name in names]
-        for path in self._files():  # an earlier release or another tool may have issued it
-            if path.name in names and self._has_signed(cert := read_certs(path)[0]):
-                found.append((path.name, cert, path))
-        found += [(path.name, cert, path) for path, cert in given.items()]
-        return (
-            {cert: path for name, cert, path in found if (name, cert.subject) in wanted},
-            {cert: path for name, cert, path in found if (name, cert.subject) not in wanted},
-        )
+    def _find_covered(self, named: Sequence[Copy], dates: Mapping[int, datetime]) -> Revocation:
+        files = (Copy(read_certs(path)[0], path, path.name) for path in self._files())
+        current = [one for one in files if self._has_signed(one.cert)]
+        return find_covered(named, current, self._history.copies(), dates)
+
+    def _record(self, dates: Mapping[int, datetime]) -> None:
+        recorded = _read_dates(self._history.crl_paths())
+        if new := {serial: since for serial, since in dates.items() if serial not in recorded}:
+            self._history.add_crl(self._signer.sign_crl(new))
+
+    def _write_crl(self, dates: dict[int, datetime]) -> None:
+        # DER, not PEM: with a PEM CRL, stock members from 3.6 on reject every client.
+        replace_file(self.crl_path, self._signer.sign_crl(dates).public_bytes(Encoding.DER))
 
     def _remember(self, path: Path, new: x509.Certificate) -> None:
         """Call this before `path` is written, so that a crash loses neither serial number."""
         with suppress(ConfigError):  # there is no old certificate, or none of this CA
-            self._history.add(path.name, self._read_own(path))
+            self._history.add(path.name, self.read_own(path))
         self._history.add(path.name, new)
 
     def _files(self) -> list[Path]:
@@ -261,13 +279,18 @@ class Authority:
     def _has_signed(self, cert: x509.Certificate) -> bool:
         return any(is_signed_by(cert, one) for one in self.trusted)
 
-    def _read_own(self, path: Path) -> x509.Certificate:
+    def read_own(self, path: Path) -> x509.Certificate:
+        """Load a certificate that this CA has signed. Raises ConfigError."""
         cert = read_certs(path)[0]
         if cert in self.trusted:
             raise ConfigError(f"{path}: this is the CA itself; `rotate-ca` replaces it")
         if not self._has_signed(cert):
             raise ConfigError(f"{path}: this was not signed by {self.cert_path}")
         return cert
+
+
+def _read_dates(crl_paths: Iterable[Path]) -> dict[int, datetime]:
+    return {entry.serial: entry.since for path in crl_paths for entry in read_crl(path)}
 
 
 def _name(common_name: str) -> x509.Name:

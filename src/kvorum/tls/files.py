@@ -9,9 +9,8 @@ from cryptography.hazmat.primitives.serialization import load_der_public_key
 from OpenSSL import SSL, crypto
 
 from kvorum.errors import ConfigError
-from kvorum.tls.blocks import read_file
 from kvorum.tls.der import Cert
-from kvorum.tls.pem import SigningKey, read_chain, read_crl, read_key
+from kvorum.tls.pem import SigningKey, read_chain, read_key
 from kvorum.tls.session import use_chain
 from kvorum.tls.signatures import UNKNOWN_KEY, algorithm_problem, check_sent_keys
 from kvorum.tls.trust import Trust, time_problem
@@ -86,13 +85,3 @@ def _intermediates(chain: list[Cert], trust: Trust) -> list[Cert]:
         for ca in trust.issuers(chain[-1])
         if ca.subject not in {ca.issuer, *subjects} and not time_problem(ca, "it", now)
     ]
-
-
-def revoked_serials(crl_file: str) -> dict[int, datetime]:
-    """Return the revocation dates in a CRL, by serial number.
-
-    Raises:
-        ConfigError: The file is missing or is not a CRL.
-    """
-    read_file(crl_file)  # `read_crl` treats a missing file as empty
-    return read_crl(Path(crl_file))

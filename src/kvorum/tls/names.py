@@ -8,6 +8,7 @@ from collections.abc import Sequence
 from typing import Final, NamedTuple
 
 from kvorum.resolving import canonical_address
+from kvorum.tls.serials import Serials
 lazy from kvorum.tls.der import Cert
 
 _HOST_NAME: Final = re.compile(r"\w[\w-]*(\.\w[\w-]*)*", re.ASCII)
@@ -22,6 +23,7 @@ _URI_HOST: Final = re.compile(r"(\[[^\]]*\]|([\w.~!$&'()*+,;=<>\"\]-]|%25)*)(:\d
 _BAD_ESCAPE: Final = re.compile(r"%(?![\da-fA-F]{2})")
 MAX_ERROR_BYTES: Final = 512
 """Of an error message that quotes the remote side."""
+_NO_SERIALS: Final = Serials()
 
 
 class PeerIdentity(NamedTuple):
@@ -31,11 +33,11 @@ class PeerIdentity(NamedTuple):
     dns_names: tuple[str, ...] = ()
     addresses: tuple[str, ...] = ()
     """IP addresses in canonical form."""
-    serials: tuple[int, ...] = ()
-    """Of all certificates that the holder has sent. A CRL that lists any rejects it."""
+    serials: Serials = _NO_SERIALS
+    """Of the holder's chain. A CRL that revokes any of them rejects the holder."""
 
     @staticmethod
-    def of(cert: Cert, serials: tuple[int, ...] = ()) -> PeerIdentity:
+    def of(cert: Cert, serials: Serials = _NO_SERIALS) -> PeerIdentity:
         addresses = tuple(map(canonical_address, cert.addresses))
         return PeerIdentity(cert.common_name, cert.dns_names, addresses, serials)
 

@@ -1,10 +1,12 @@
 """Reads and writes certificate, key and CRL files. Errors never include file contents."""
 
 from collections import deque
+from collections.abc import Iterable
 from contextlib import suppress
 from datetime import datetime
 from hashlib import sha256
 from pathlib import Path
+from typing import NamedTuple
 
 from cryptography import x509
 from cryptography.exceptions import UnsupportedAlgorithm
@@ -20,13 +22,15 @@ from cryptography.hazmat.primitives.serialization import (
 
 from kvorum.durable import replace_file
 from kvorum.errors import ConfigError
-from kvorum.presence import path_exists
 from kvorum.tls.blocks import decode, read_certificates, read_file, read_private_key
-from kvorum.tls.der import Cert, Outline
+from kvorum.tls.der import SEQUENCE, Cert, Outline, sequence
+from kvorum.tls.serials import Revoked
 
 KEY_MODE = 0o600
 _CRL_BEGIN = b"-----BEGIN X509 CRL-----"
 _CRL_END = b"-----END X509 CRL-----"
+_CERTIFICATE_ISSUER = bytes.fromhex("0603551d1d")
+"""The OID of the extension by which a CRL lists the certificates of other CAs (RFC 5280, 5.3.3)."""
 
 _validated: deque[bytes] = deque(maxlen=16)
 """Digests of valid keys. A start loads each several times, and validating RSA takes 50 ms."""
@@ -86,16 +90,30 @@ def write_certs(path: Path, certs: list[x509.Certificate]) -> None:
     replace_file(path, b"".join(cert.public_bytes(Encoding.PEM) for cert in certs))
 
 
-def read_crl(path: Path) -> dict[int, datetime]:
-    """Return the revocation dates in a CRL by serial number. A missing file is empty.
+class CrlEntry(NamedTuple):
+    """A revocation."""
 
-    A PEM file may contain several CRLs, one per CA.
+    serial: int
+    issuer: bytes
+    """The name of the CRL's issuer; empty if the CRL is also about other CAs."""
+    since: datetime
+
+
+def read_revoked(paths: Iterable[Path]) -> Revoked:
+    """Return what the CRLs in some files list. Raises ConfigError."""
+    revoked: dict[int, frozenset[bytes]] = {}
+    for path in paths:
+        for serial, issuer, _ in read_crl(path):
+            revoked[serial] = revoked.get(serial, frozenset()) | {issuer}
+    return revoked
+
+
+def read_crl(path: Path) -> list[CrlEntry]:
+    """Return the entries of a CRL. A PEM file may contain several CRLs, one per CA.
 
     Raises:
-        ConfigError, OSError
+        ConfigError: The file is missing or is not a CRL.
     """
-    if not path_exists(path):
-        return {}
     content = read_file(path)
     lists = [block.content for block in decode(content) if block.label == "X509 CRL"]
     last_line = content.rpartition(b"\n")[2]
@@ -103,10 +121,17 @@ def read_crl(path: Path) -> dict[int, datetime]:
     if is_cut or not len(lists) == content.count(_CRL_BEGIN) == content.count(_CRL_END):
         raise ConfigError(f"{path}: not a valid CRL: a PEM block is malformed")
     try:
-        crls = list(map(x509.load_der_x509_crl, lists or [content]))
+        crls = map(x509.load_der_x509_crl, lists or [content])
+        return [entry for crl in crls for entry in _entries(crl)]
     except ValueError:
         raise ConfigError(f"{path}: not a valid CRL") from None
-    return {one.serial_number: one.revocation_date_utc for crl in crls for one in crl}
+
+
+def _entries(crl: x509.CertificateRevocationList) -> list[CrlEntry]:
+    signed = crl.tbs_certlist_bytes
+    _algorithm, name, *_ = (field for field in sequence(signed) if field.tag == SEQUENCE)
+    issuer = b"" if _CERTIFICATE_ISSUER in signed else name.value
+    return [CrlEntry(one.serial_number, issuer, one.revocation_date_utc) for one in crl]
 
 
 def read_key(path: Path, *, any_label: bool = False) -> SigningKey:

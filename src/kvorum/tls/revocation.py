@@ -9,12 +9,11 @@ their files live on such connections, and could not open another.
 """
 
 import asyncio
-from collections.abc import Iterable, Mapping
 from contextlib import suppress
 from typing import Final
-lazy from datetime import datetime
 
 from kvorum.threads import start_call
+from kvorum.tls.serials import Revoked, Serials
 lazy from kvorum.logs.logger import Logger
 lazy from kvorum.tls.reload import Reloaded
 
@@ -26,22 +25,22 @@ CLOSES_AT_ONCE_MAX: Final = 32
 class RevocationMonitor:
     """The open connections that one CRL applies to. Used only on the event loop."""
 
-    def __init__(self, crl: Reloaded[dict[int, datetime]], log: Logger) -> None:
+    def __init__(self, crl: Reloaded[Revoked], log: Logger) -> None:
         self._crl = crl
         self._log = log
-        self._connections: dict[int, set[asyncio.WriteTransport]] = {}
-        """By the serial number of each certificate that the remote side has sent."""
+        self._connections: dict[int, dict[asyncio.WriteTransport, Serials]] = {}
+        """By the serial number of each certificate in the remote side's chain."""
         self._polling: asyncio.Task[None] | None = None
 
-    def add(self, connection: asyncio.WriteTransport, serials: Iterable[int]) -> None:
-        for serial in serials:
-            self._connections.setdefault(serial, set()).add(connection)
+    def add(self, connection: asyncio.WriteTransport, serials: Serials) -> None:
+        for serial in serials.numbers():
+            self._connections.setdefault(serial, {})[connection] = serials
         if self._connections and self._polling is None:
             self._polling = asyncio.create_task(self._poll())
 
-    def remove(self, connection: asyncio.WriteTransport, serials: Iterable[int]) -> None:
-        for serial in set(serials):
-            self._connections[serial].remove(connection)
+    def remove(self, connection: asyncio.WriteTransport, serials: Serials) -> None:
+        for serial in serials.numbers():
+            del self._connections[serial][connection]
             if not self._connections[serial]:
                 del self._connections[serial]
         if not self._connections and self._polling is not None:
@@ -56,10 +55,14 @@ class RevocationMonitor:
                 if revoked := await asyncio.wrap_future(reading):
                     await self._close(revoked)
 
-    async def _close(self, revoked: Mapping[int, datetime]) -> None:
+    async def _close(self, revoked: Revoked) -> None:
         count = 0
         for serial in self._connections.keys() & revoked.keys():
-            connections = list(self._connections.get(serial, ()))
+            connections = [
+                connection
+                for connection, serials in self._connections.get(serial, {}).items()
+                if serials.find_revoked(revoked) == serial
+            ]
             if not all(connection.is_closing() for connection in connections):
                 self._log.warn(
                     "closing the connections of a revoked certificate",

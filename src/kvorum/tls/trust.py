@@ -17,6 +17,7 @@ from OpenSSL.SSL import X509VerificationCodes
 
 from kvorum.tls.alerts import Alert, RejectedError
 from kvorum.tls.der import ALT_NAMES, Cert, Outline, name_text, quoted_name
+from kvorum.tls.serials import Serials
 from kvorum.tls.signatures import (
     algorithm_problem,
     check_cost,
@@ -44,6 +45,7 @@ class Trust:
         self._by_name: dict[bytes, list[Cert]] = {}
         for ca in cas:
             self._by_name.setdefault(ca.subject, []).append(ca)
+        self._names = frozenset(self._by_name)
 
     def __contains__(self, cert: Outline) -> bool:
         return any(ca.der == cert.der for ca in self._by_name.get(cert.subject, ()))
@@ -51,6 +53,22 @@ class Trust:
     def issuers(self, cert: Cert) -> list[Cert]:
         """Return the trusted CAs that signed `cert`: several if one was renewed with its key."""
         return [ca for ca in self._by_name.get(cert.issuer, ()) if has_signed(ca, cert)]
+
+    def serials(self, sent: Sequence[Outline], path: Sequence[Cert]) -> Serials:
+        """Return what a CRL can revoke: all that was sent, and the intermediate CAs above the leaf.
+
+        A path ends at the first trusted CA, so those above that are looked up here. Of a CA that
+        was reissued with its key, the latest certificate counts. A root counts only if it was sent:
+        it often shares the number 1 with its first leaf.
+        """
+        *below, top = path
+        twins = [ca for ca in self._by_name.get(top.subject, ()) if ca.public_key == top.public_key]
+        cas = twins or [top]
+        while cas := [ca for ca in cas if ca.subject != ca.issuer and ca not in below]:
+            below.append(max(cas, key=lambda ca: (ca.valid_from, ca.valid_until)))
+            cas = self.issuers(below[-1])
+        certs = dict.fromkeys((cert.serial, cert.issuer) for cert in (*sent, *below))
+        return Serials(tuple(certs), tuple(cert.issuer for cert in (*path, *below)), self._names)
 
     def verify(self, chain: Sequence[Outline], usage: str = ANY_USAGE) -> list[Cert]:
         """Return a valid path from the first certificate of `chain` to a trust anchor.

@@ -1,6 +1,6 @@
 """Verifies remote certificate chains, and caches the results while they are valid."""
 
-from collections.abc import Container, Sequence
+from collections.abc import Sequence
 from datetime import UTC, datetime
 from hashlib import sha256
 from threading import Lock
@@ -9,6 +9,7 @@ from typing import Final, NamedTuple
 from kvorum.tls.alerts import Alert, RejectedError
 from kvorum.tls.der import Outline
 from kvorum.tls.names import PeerIdentity
+from kvorum.tls.serials import Revoked
 from kvorum.tls.signatures import check_sent_keys
 from kvorum.tls.trust import Trust, decoded
 
@@ -42,9 +43,9 @@ class Verifier:
         *,
         is_resumed: bool,
         has_key: bool = True,
-        revoked: Container[int] = (),
+        revoked: Revoked | None = None,
     ) -> PeerIdentity:
-        """Return the leaf's identity, with the serial numbers of all certificates in `chain`.
+        """Return the leaf's identity, with the serial numbers of its chain.
 
         A resumed session is judged by the last remembered chain of its leaf, which must therefore
         be one that the owner of the leaf was admitted with.
@@ -53,7 +54,7 @@ class Verifier:
             chain: The leaf, then candidate intermediates.
             is_resumed: The session is resumed, so `chain` may be the leaf alone.
             has_key: The remote side has proved that it has the leaf's key.
-            revoked: Serial numbers for which the caller will reject the chain.
+            revoked: The CRL, for which the caller may reject the chain.
 
         Raises:
             RejectedError
@@ -70,7 +71,7 @@ class Verifier:
             raise RejectedError(text, Alert.EXPIRED_CERTIFICATE)
         if not (known and is_current and (is_resumed or known.chain_digest == digest)):
             known = self._verify(chain, digest)
-        if not has_key or any(serial in revoked for serial in known.holder.serials):
+        if not has_key or known.holder.serials.find_revoked(revoked or {}) is not None:
             return known.holder
         with self._lock:
             self._verified.pop(leaf_digest, None)
@@ -103,7 +104,7 @@ class Verifier:
                     decoded(cert)
         return _Verified(
             digest,
-            PeerIdentity.of(leaf, tuple(cert.serial for cert in certs)),
+            PeerIdentity.of(leaf, self._trust.serials(certs, path)),
             max(cert.valid_from for cert in path),
             min(cert.valid_until for cert in path),
         )

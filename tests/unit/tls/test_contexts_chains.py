@@ -19,7 +19,7 @@ from kvorum.tls import verifier
 from kvorum.tls.alerts import RejectedError
 from kvorum.tls.contexts import TlsServer
 from kvorum.tls.issuer import Signer, new_key
-from kvorum.tls.pem import read_certs, read_crl, write_certs, write_key
+from kvorum.tls.pem import read_certs, read_crl, read_revoked, write_certs, write_key
 from kvorum.tls.session import Session
 from tests.support.certificates import Certificates, Pair
 from tests.unit.tls.test_contexts import info, warnings_of
@@ -32,17 +32,25 @@ class Identity:
         self.name, self.key = x509.Name.from_rfc4514_string(f"CN={name}"), new_key()
         self.is_ca = name != "leaf"
 
-    def certificate(self, issuer: Identity, days_left: int = 30) -> x509.Certificate:
+    def certificate(
+        self, issuer: Identity, days_left: int = 30, serial: int = 0
+    ) -> x509.Certificate:
         now = datetime.now(UTC)
         return (
             x509.CertificateBuilder(issuer.name, self.name, self.key.public_key())
-            .serial_number(x509.random_serial_number())
+            .serial_number(serial or x509.random_serial_number())
             .not_valid_before(now - timedelta(days=9))
             .not_valid_after(now + timedelta(days=days_left))
             .add_extension(x509.BasicConstraints(self.is_ca, None), critical=True)
             .add_extension(x509.SubjectAlternativeName([x509.DNSName("localhost")]), critical=False)
             .sign(issuer.key, SHA256())
         )
+
+    def crl(self, *serials: int) -> bytes:
+        signed = Signer(self.certificate(self), self.key).sign_crl(
+            dict.fromkeys(serials, datetime.now(UTC))
+        )
+        return signed.public_bytes(Encoding.PEM)
 
 
 ROOT, INTERMEDIATE, LEAF = map(Identity, ("root", "intermediate", "leaf"))
@@ -152,9 +160,76 @@ def test_every_crl_in_a_file_applies(tmp_path: Path) -> None:
     path = tmp_path / "all.crl"
     path.write_bytes(b"a comment\n" + b"".join(lists))
     serials = {read_certs(authority.client.cert)[0].serial_number for authority in authorities}
-    assert read_crl(path).keys() == serials
+    assert read_revoked([path]).keys() == serials
     path.write_bytes(b"".join(lists))
-    assert read_crl(path).keys() == serials
+    assert read_revoked([path]).keys() == serials
     path.write_bytes(b"".join(lists)[:-40])
     with pytest.raises(ConfigError):
         read_crl(path)
+
+
+def is_admitted(
+    directory: Path, chain: list[x509.Certificate], cas: list[x509.Certificate], crl: bytes
+) -> bool:
+    """The client sends exactly `chain`."""
+    own = Certificates(directory / "own")
+    pair, ca = write(directory, chain, [*cas, *read_certs(own.ca)])
+    (path := directory / "all.crl").write_bytes(crl)
+    server = TlsServer(replace(info(own.server, ca), crl_file=str(path)), NO_LOG)
+    try:
+        connect(server, client_context(pair, own.ca))
+    except RejectedError as error:
+        if "revoked" not in str(error):
+            raise
+        return False
+    return True
+
+
+SIBLING, STRANGER, UPPER = map(Identity, ("sibling", "stranger", "upper"))
+LEAF_SERIAL, CA_SERIAL = 0x1001, 0x1000
+
+
+@pytest.mark.parametrize("is_sent", [True, False])
+@pytest.mark.parametrize(
+    ("lister", "serial", "is_revoked"),
+    [
+        (INTERMEDIATE, LEAF_SERIAL, True),
+        (INTERMEDIATE, CA_SERIAL, False),
+        (ROOT, CA_SERIAL, True),
+        (ROOT, LEAF_SERIAL, False),
+        (ROOT, 1, False),
+        (SIBLING, LEAF_SERIAL, False),
+        (STRANGER, LEAF_SERIAL, True),
+        (Identity("intermediate"), LEAF_SERIAL, True),  # after `rotate-ca`
+    ],
+)
+def test_counted_serial_is_revoked_unless_another_known_ca_lists_it(
+    tmp_path: Path, lister: Identity, serial: int, is_revoked: bool, is_sent: bool
+) -> None:
+    chain = [LEAF.certificate(INTERMEDIATE, serial=LEAF_SERIAL)]
+    cas = [ROOT.certificate(ROOT, serial=1), SIBLING.certificate(SIBLING)]
+    (chain if is_sent else cas).append(INTERMEDIATE.certificate(ROOT, serial=CA_SERIAL))
+    assert is_admitted(tmp_path, chain, cas, lister.crl(serial)) != is_revoked
+
+
+def test_random_serial_is_revoked_by_any_ca(tmp_path: Path) -> None:
+    leaf, cas = LEAF.certificate(ROOT), [ROOT.certificate(ROOT), SIBLING.certificate(SIBLING)]
+    assert not is_admitted(tmp_path, [leaf], cas, SIBLING.crl(leaf.serial_number))
+
+
+def test_unverified_certificate_does_not_make_a_ca_known(tmp_path: Path) -> None:
+    chain = [LEAF.certificate(ROOT, serial=LEAF_SERIAL), STRANGER.certificate(STRANGER)]
+    assert not is_admitted(tmp_path, chain, [ROOT.certificate(ROOT)], STRANGER.crl(LEAF_SERIAL))
+
+
+def test_revoked_ca_above_the_trusted_one_counts(tmp_path: Path) -> None:
+    upper = UPPER.certificate(ROOT)
+    cas = [ROOT.certificate(ROOT), upper, INTERMEDIATE.certificate(UPPER)]
+    crl = ROOT.crl(upper.serial_number)
+    assert not is_admitted(tmp_path, [LEAF.certificate(INTERMEDIATE)], cas, crl)
+
+
+def test_superseded_certificate_of_a_ca_does_not_revoke_its_leaves(tmp_path: Path) -> None:
+    old, new = INTERMEDIATE.certificate(ROOT, 10), INTERMEDIATE.certificate(ROOT, 20)
+    cas, crl = [ROOT.certificate(ROOT), old, new], ROOT.crl(old.serial_number)
+    assert is_admitted(tmp_path, [LEAF.certificate(INTERMEDIATE)], cas, crl)

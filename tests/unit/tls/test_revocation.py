@@ -3,6 +3,7 @@
 import asyncio
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
+from dataclasses import replace
 from datetime import UTC, datetime, timedelta
 from functools import partial
 from pathlib import Path
@@ -18,8 +19,10 @@ from kvorum.tls.contexts import TlsClient, TlsServer
 from kvorum.tls.dialer import open_stream
 from kvorum.tls.handshakes import Secured
 from kvorum.tls.info import TlsInfo
+from kvorum.tls.pem import read_certs
 from tests.support.certificates import Certificates, Pair
 from tests.support.waiting import async_wait_until
+from tests.unit.tls.test_contexts_chains import INTERMEDIATE, LEAF, ROOT, write
 
 
 @pytest.fixture
@@ -88,6 +91,19 @@ async def test_one_task_closes_all_connections_of_a_listed_certificate(
         for link in leaked:
             await link.wait_closed()
         assert await other.echoes()
+
+
+async def test_connection_outlasts_another_ca_s_entry_with_its_number(made: Certificates) -> None:
+    chain = [LEAF.certificate(INTERMEDIATE, serial=2), INTERMEDIATE.certificate(ROOT, serial=1)]
+    pair, cas = write(made.folder, chain, [ROOT.certificate(ROOT), *read_certs(made.ca)])
+    own = replace(info(made, made.server, crl := made.crl()), trusted_ca_file=str(cas))
+    async with serving(own) as connect:
+        kept, witness = [await connect(info(made, one)) for one in (pair, made.client)]
+        replace_file(crl, INTERMEDIATE.crl(1, read_certs(made.client.cert)[0].serial_number))
+        await witness.wait_closed()
+        assert await kept.echoes()
+        replace_file(crl, ROOT.crl(1))
+        await kept.wait_closed()
 
 
 async def test_outgoing_connection_ends_when_its_server_is_listed(made: Certificates) -> None:

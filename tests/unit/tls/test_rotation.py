@@ -74,7 +74,7 @@ class Changes:
     def __init__(self, monkeypatch: pytest.MonkeyPatch) -> None:
         self.left: int | None = None
         """Changes that are made before it breaks off; None: it does not."""
-        for module in ("pem", "authority", "rotation"):
+        for module in ("pem", "authority", "history", "rotation"):
             self._watch(monkeypatch, f"kvorum.tls.{module}.replace_file", durable.replace_file)
         self._watch(monkeypatch, "pathlib.Path.replace", Path.replace)
         self._watch(monkeypatch, "pathlib.Path.unlink", Path.unlink)

@@ -31,12 +31,23 @@ def check_member_tls(
     # A configuration file that is still named here could not be read, and replaces the flags.
     settings = {key: {} if CONFIG_FILE in own else own for key, own in settings.items()}
     for member in members:
+        yield from _revocations(member, probes[member.id])
         yield from _failed_reloads(member, probes[member.id])
         yield from _plain_peer_urls(member, probes[member.id], settings[member.id])
         others = {other.label: settings[other.id] for other in members if other is not member}
         for url in member.peer_urls:
             if isinstance(cert := certificates.get(url), Cert):
                 yield from _rejections(member, PeerIdentity.of(cert), others)
+
+
+def _revocations(member: MemberView, probe: HttpProbe) -> Findings:
+    for labels in _series(probe, "kvorum_tls_certificate_revoked"):
+        text = f"{member.label} uses a revoked certificate, {labels['path']}"
+        fix = (
+            "Members with that CRL reject it. Issue a new pair with `kvorum pki issue --overwrite`,"
+            " or through your own CA, and install it; no restart is needed."
+        )
+        yield Finding(Severity.PROBLEM, Check.REVOKED, member.label, "revoked", text, fix)
 
 
 def _failed_reloads(member: MemberView, probe: HttpProbe) -> Findings:

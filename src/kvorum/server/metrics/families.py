@@ -276,6 +276,11 @@ TLS: tuple[Family, ...] = (
         "path",
     ),
     gauge(
+        "kvorum_tls_certificate_revoked",
+        "1 while the member's CRL revokes a certificate that the member itself uses.",
+        "path",
+    ),
+    gauge(
         "kvorum_tls_peer_name_missing",
         "1 for each allowed name, while a changed peer certificate is not loaded for lack of one.",
         "name",

@@ -10,6 +10,7 @@ import threading
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
+from datetime import UTC, datetime, timedelta
 from pathlib import Path
 from typing import Any
 
@@ -18,7 +19,9 @@ from cryptography import x509
 from cryptography.hazmat.primitives.serialization import Encoding
 
 from kvorum.cli.kvorum.program import run
-from kvorum.tls.pem import read_certs, read_crl
+from kvorum.tls.authority import Authority
+from kvorum.tls.issuer import Signer
+from kvorum.tls.pem import read_certs, read_crl, read_key, write_certs
 from tests.support.certificates import Certificates, Pair
 from tests.support.servers import free_port
 from tests.unit.tls.handshakes import handshake
@@ -170,8 +173,12 @@ def revoke(pki: Commands, *words: str) -> tuple[set[str], set[str]]:
     return {one["serial"] for one in answer["revoked"]}, {one["serial"] for one in answer["spared"]}
 
 
+def serials_of(certs: list[dict[str, Any]]) -> set[str]:
+    return {cert["serial"] for cert in certs}
+
+
 def listed(directory: Path) -> set[str]:
-    return {f"{serial:x}" for serial in read_crl(directory / "ca.crl")}
+    return {f"{entry.serial:x}" for entry in read_crl(directory / "ca.crl")}
 
 
 def test_revoke_lists_every_certificate_of_the_name(pki: Commands, directory: Path) -> None:
@@ -199,19 +206,125 @@ def test_concurrent_commands_lose_no_revocation(pki: Commands, directory: Path) 
     commands.insert(len(names) // 2, ["pki", "renew"])
     with ThreadPoolExecutor(len(commands)) as pool:
         assert set(pool.map(run, commands)) == {0}
-    issued = {read_certs(path)[0].serial_number for path in (directory / "issued").iterdir()}
+    issued = {f"{read_certs(path)[0].serial_number:x}" for path in directory.glob("issued/*.pem")}
     assert len(issued) >= len(names)
-    assert read_crl(directory / "ca.crl").keys() == issued
+    assert listed(directory) == issued
 
 
-def test_revoke_takes_an_old_or_renamed_copy(pki: Commands, directory: Path) -> None:
+@pytest.mark.parametrize("words", ["renew --new-key", "issue server m1 --overwrite"])
+def test_revoke_of_an_old_copy_spares_the_later_keys(
+    pki: Commands, directory: Path, words: str
+) -> None:
+    pki("init")
+    old = pki.certs("issue", "server", "m1") + pki.certs(*words.split())
+    shutil.copy(directory / "m1.crt", "stolen.pem")
+    old += pki.certs("renew")  # later, but with the stolen key
+    new = pki.certs(*words.split()) + pki.certs(*words.split())
+    assert revoke(pki, "stolen.pem") == (serials_of(old), serials_of(new))
+    assert listed(directory) == serials_of(old)
+    text = pki("revoke", "stolen.pem")
+    assert "Still valid, because of another key or subject:\n" in text
+    assert "Next: once the new pair is deployed, copy pki/ca.crl" in text
+
+
+@pytest.mark.parametrize("is_renewed", [False, True])
+def test_revoke_refuses_while_an_unnamed_file_has_the_key(
+    pki: Commands, directory: Path, is_renewed: bool
+) -> None:
     pki("init")
     certs = pki.certs("issue", "client", "laptop")
     shutil.copy(directory / "laptop.crt", "stolen.pem")
-    certs += pki.certs("renew")
-    assert revoke(pki, "stolen.pem")[0] == {cert["serial"] for cert in certs}
-    shown = {one["source"]: one["problems"] for one in pki.certs("revoke", "stolen.pem")}
-    assert shown == {name: ["it was revoked"] for name in ("stolen.pem", "pki/laptop.crt")}
+    certs += pki.certs("renew") if is_renewed else []
+    assert "the same key is still in pki/laptop.crt" in pki("revoke", "stolen.pem", code=1)
+    assert not listed(directory)
+    assert revoke(pki, "stolen.pem", str(directory / "laptop.crt"))[0] == serials_of(certs)
+    assert revoke(pki, "stolen.pem")[0] == serials_of(certs)
+
+
+def test_revoke_covers_the_key_under_another_name(pki: Commands, directory: Path) -> None:
+    pki("init")
+    certs = pki.certs("issue", "client", "laptop")
+    shutil.copy(directory / "laptop.crt", "other.crt")
+    certs += pki.certs("renew", "other.crt")
+    assert revoke(pki, "pki/laptop.crt")[0] == serials_of(certs)
+
+
+def test_revoke_of_another_node_s_copy_spares_the_own_file(pki: Commands, directory: Path) -> None:
+    """With kubeadm's certificates, the nodes share a subject, and there is no history."""
+    pki("init")
+    own = pki.certs("issue", "apiserver")
+    (path := directory / "apiserver-etcd-client.crt").rename("own.crt")
+    other = pki.certs("issue", "apiserver", "--overwrite")
+    path.rename(path.name)
+    Path("own.crt").rename(path)
+    shutil.rmtree(directory / "issued")
+    assert revoke(pki, path.name) == (serials_of(other), serials_of(own))
+
+
+def test_copies_without_a_generation_are_ordered_by_date(pki: Commands, directory: Path) -> None:
+    """As 0.10.0 wrote them."""
+    pki("init")
+    authority, pair, serials = Authority.open(directory), pair_in(directory, "a"), []
+    for days in (4, 3, 2, 1):
+        authority.issue(*pair, common_name="a", valid_from=datetime.now(UTC) - timedelta(days))
+        serials.append(f"{read_certs(pair.cert)[0].serial_number:x}")
+    for path in directory.glob("issued/*.pem"):
+        write_certs(path, read_certs(path))
+    assert revoke(pki, f"pki/issued/a.crt-{serials[1]}.pem") == ({*serials[:2]}, {*serials[2:]})
+
+
+@pytest.mark.parametrize("words", ["revoke pki/b.crt", "renew", "rotate-ca trust"])
+@pytest.mark.parametrize("loss", ["missing", "older", "only deployed"])
+def test_no_command_drops_a_revocation(
+    pki: Commands, directory: Path, loss: str, words: str
+) -> None:
+    pki("init")
+    crl, empty = directory / "ca.crl", (directory / "ca.crl").read_bytes()
+    first, _ = pki.certs("issue", "client", "a", "b")
+    pki("revoke", "pki/a.crt")
+    crl.rename(directory / "deployed.crl" if loss == "only deployed" else "moved.crl")
+    if loss == "older":
+        crl.write_bytes(empty)
+    if loss == "only deployed":  # a kubeadm node that has joined later
+        shutil.rmtree(directory / "issued")
+    else:
+        assert "it was revoked" in pki("show", "pki/a.crt", code=1)
+    pki(*words.split())
+    assert first["serial"] in listed(directory)
+    for path in directory.glob("*.crl"):
+        path.unlink()
+    assert "this was revoked" in pki("renew", "pki/a.crt", code=1)
+
+
+def test_ca_without_a_crl_gets_one_only_by_a_revocation(pki: Commands, directory: Path) -> None:
+    pki("init")
+    (directory / "ca.crl").unlink()
+    certs = pki.certs("issue", "client", "a") + pki.certs("renew")
+    assert not list(directory.rglob("*.crl"))
+    assert revoke(pki, "pki/a.crt")[0] == serials_of(certs) == listed(directory)
+
+
+def test_counted_serials_of_another_ca_are_not_adopted(pki: Commands, directory: Path) -> None:
+    pki("init")
+    pki("init", "--dir=other", "--common-name=other")
+    signer = Signer(read_certs(Path("other/ca.crt"))[0], read_key(Path("other/ca.key")))
+    foreign = signer.sign_crl({0x1000: datetime.now(UTC)}).public_bytes(PEM)
+    (directory / "other.crl").write_bytes(foreign)
+    certs = pki.certs("issue", "client", "a")
+    pki("revoke", "pki/a.crt")
+    assert listed(directory) == serials_of(certs)
+    (directory / "ca.crl").write_bytes(foreign)
+    assert "a list of another CA, 'other'" in pki("revoke", "pki/a.crt", code=1)
+    assert (directory / "ca.crl").read_bytes() == foreign
+
+
+def test_revoked_file_is_shown_as_such_after_a_rotation(pki: Commands) -> None:
+    pki("init")
+    pki("issue", "client", "a")
+    pki("revoke", "pki/a.crt")
+    for step in ("trust", "renew", "finish"):
+        pki("rotate-ca", step)
+    assert pki.certs("show", "pki/a.crt", code=1)[0]["problems"] == ["it was revoked"]
 
 
 @pytest.mark.parametrize("is_renewed", [False, True])
@@ -225,7 +338,7 @@ def test_revoke_covers_the_files_of_a_directory_without_history(
     certs += pki.certs("renew")
     shutil.rmtree(directory / "issued")
     certs += pki.certs("renew") if is_renewed else []
-    assert revoke(pki, "laptop.crt")[0] == {cert["serial"] for cert in certs}
+    assert revoke(pki, "laptop.crt", "pki/laptop.crt")[0] == serials_of(certs)
 
 
 def test_revoke_spares_the_other_nodes(pki: Commands, directory: Path) -> None:
@@ -235,7 +348,7 @@ def test_revoke_spares_the_other_nodes(pki: Commands, directory: Path) -> None:
     serials = tuple({cert["serial"] for cert in certs} for certs in (first, second))
     assert revoke(pki, *copies) == serials
     assert listed(directory) == serials[0]
-    assert "Still valid, because of another subject:\n" in pki("revoke", copies[0])
+    assert "Still valid, because of another key or subject:\n" in pki("revoke", copies[0])
 
 
 def test_revoke_with_a_damaged_history_changes_nothing(pki: Commands, directory: Path) -> None:
