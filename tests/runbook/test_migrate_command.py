@@ -19,6 +19,7 @@ from kvorum.tls.pem import write_key
 from tests.runbook.kubelet import MIRROR_POD_S, Kubelet
 from tests.support.auth.key_files import key_of
 from tests.support.background import background_runs
+from tests.support.certificates import Certificates
 from tests.support.cluster import command_of, start_member
 from tests.support.commands import is_well, output_of
 from tests.support.interop.v2 import v2
@@ -194,6 +195,7 @@ def test_migrate_to_etcd_names_each_value_that_stock_rejects(tmp_path):
         flags = flags_of(member.flags())
         settings = {name: flags[name] for name in flags if "url" in name or name == "data-dir"}
         settings |= {"name": member.name, "max-wals": "3", "grpc-keepalive-timeout": "5s"}
+        settings["peer-transport-security"] = {"crl-file": str(Certificates(tmp_path).crl())}
         (tmp_path / "etcd.yaml").write_text(yaml.safe_dump(settings))
         member.extra_flags.append(f"--config-file={tmp_path}/etcd.yaml")
         cluster.restart(0)
@@ -201,6 +203,7 @@ def test_migrate_to_etcd_names_each_value_that_stock_rejects(tmp_path):
         assert done.returncode == REFUSED, done.stderr
         for text in ('max-wals: "3" (write 3)', 'timeout: "5s" (write 5000000000)'):
             assert text in done.stderr, done.stderr
+        assert "peer-transport-security.crl-file, which stock ignores" in done.stderr
 
 
 @pytest.mark.extended

@@ -127,7 +127,7 @@ def _remedy(port: str, check: Check) -> str:
     if check is Check.NAME:
         keys = "allowed-cn or allowed-hostname" if port == "peer" else "allowed-hostname"
         return f"the names in certificates; set {keys} {section}"
-    return f"a CRL; use --{port}-crl-file without a configuration file, which has no key for it"
+    return f"a CRL; set crl-file {section}"
 
 
 def _has_tls(config: Config, port: str) -> bool:

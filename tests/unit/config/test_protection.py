@@ -42,7 +42,7 @@ REFUSED = [
     (HTTPS + client("ca-file: ca"), "", "client-transport-security.ca-file"),
     (f"{HTTP}client-transport-secruity: {{{CA}}}", "", "secruity.trusted-ca-file"),
     (HTTP + client(CA), "", "--trusted-ca-file"),
-    (HTTPS + client(CA, "crl-file: r"), "", "client-transport-security.crl-file"),
+    (HTTPS + client("crl-file: r"), "", "--client-crl-file"),
     (f"{HTTPS}{client(CA)}client-crl-file: r", "", 'key "client-crl-file"'),
     (HTTPS + client(), "--client-cert-auth", "--client-cert-auth beside"),
     (HTTP, "ETCD_TRUSTED_CA_FILE=ca", "ETCD_TRUSTED_CA_FILE beside"),
@@ -58,6 +58,8 @@ REFUSED = [
     ("", f"{PEER_TLS} --peer-crl-file=r", "--peer-crl-file"),
 ]
 ACCEPTED = [
+    (HTTPS + client(CA, "crl-file: r"), "ETCD_CLIENT_CRL_FILE=r"),
+    (PEER_HTTPS + peer(CA, "crl-file: r"), "--peer-crl-file=r"),
     (HTTPS + client("ca-file: ", "nosuch: false", "other: 'false'"), ""),
     (PEER_HTTPS + peer("peer-client-cert-auth: false"), ""),
     (PEER_HTTPS + peer(CA, "peer-client-cert-auth: true"), ""),
