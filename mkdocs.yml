@@ -128,6 +128,7 @@ nav:
           - operate/helm/recover-quorum.md
           - operate/helm/recover-volumes.md
           - operate/helm/copy-namespace.md
+          - operate/helm/revoke-certificate.md
           - operate/helm/replace-ca.md
           - operate/helm/from-bitnami.md
   - Program:

@@ -37,6 +37,8 @@ tls:
   # With secrets: two Secrets with ca.crt, tls.crt and tls.key.
   memberSecret: ""
   clientSecret: ""
+  # With cert-manager or secrets: a Secret whose ca.crl lists the revoked certificates.
+  crlSecret: ""
   # With chart: the Pods that issue the certificates.
   job:
     podLabels: {}

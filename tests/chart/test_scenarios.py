@@ -479,6 +479,38 @@ def test_renewed_certificates_are_used_and_a_client_is_no_peer(operator):
     assert_no_forced_restart(operator)
 
 
+@pytest.mark.extended
+@with_default_values
+def test_leaked_pairs_are_revoked_without_a_restart(operator):
+    operator.follow("Install")
+    pods = [operator.pod(f"etcd-{ordinal}") for ordinal in range(3)]
+    here = "kubectl exec etcd-0 --"
+    operator.run(f"{here} sh -c 'cp -rL /etc/etcd/member /etc/etcd/client /tmp'")
+    before = voters(operator)
+
+    def count_admitting(role):
+        pair = f"--cert /tmp/{role}/tls.crt --key /tmp/{role}/tls.key --cacert /tmp/{role}/ca.crt"
+        domain = f"etcd-headless.{operator.namespace}.svc.cluster.local"
+        curl = f"{here} curl --silent {pair} 'https://etcd-[0-2].{domain}:2379/version'"
+        return operator.attempt(curl).stdout.count("etcdserver")
+
+    assert (count_admitting("client"), count_admitting("member")) == (3, 3)
+    operator.follow("Revoke a key of the chart", slice(4))
+    operator.wait(lambda: any("still used by etcd-0, etcd-1" in pod.log for pod in operator.pods))
+    for pod in pods:  # the kubelets update the Secrets
+        pod.prepare_volumes()
+        assert count_admitting("member") == 3 or pod is pods[-1]
+    operator.follow("Revoke a key of the chart", slice(4, None))
+    writes = Writes(operator)
+    for pod in pods:
+        pod.prepare_volumes()
+    assert (count_admitting("client"), count_admitting("member")) == (0, 0)
+    operator.wait(lambda: all("of a revoked certificate" in pod.log for pod in pods))
+    writes.assert_kept()
+    assert voters(operator) == before
+    assert_no_forced_restart(operator)
+
+
 OWN_SECRETS = """
 kvorum pki init
 kvorum pki issue server "member=*.etcd-headless.$NS.svc.cluster.local,etcd.$NS.svc.cluster.local"
@@ -487,6 +519,7 @@ for name in member root; do
     kubectl create secret generic own-$name \\
         --from-file=pki/ca.crt --from-file=tls.crt=pki/$name.crt --from-file=tls.key=pki/$name.key
 done
+kubectl create secret generic own-crl --from-file=pki/ca.crl
 """
 
 
@@ -495,6 +528,8 @@ done
 def test_other_sources_of_certificates_give_a_cluster(operator, source):
     operator.run(f"NS={operator.namespace}{OWN_SECRETS}")
     values = f"tls.source={source},tls.memberSecret=own-member,tls.clientSecret=own-root"
+    values += ",tls.crlSecret=own-crl" if source == "secrets" else ""
     operator.run(f"helm install etcd deploy/chart --set {values} && {ROLLOUT}")
     assert len(voters(operator)) == 1 + 3
+    assert ("crl-file = /etc/etcd/crl/ca.crl" in operator.pod("etcd-0").log) == (source != "none")
     assert "etcd-ca" not in operator.run("kubectl get secrets")

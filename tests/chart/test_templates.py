@@ -170,6 +170,18 @@ def test_cert_manager_issues_the_secrets_that_the_pods_mount():
     assert "Job" not in {kind for kind, _ in rendered}
 
 
+def test_own_crl_is_loaded_only_if_named_and_where_certificates_are_required():
+    def crl_variables(*flags):
+        own = "--set=tls.source=secrets,tls.memberSecret=a,tls.clientSecret=b"
+        (container,) = pod_template(own, *flags)["spec"]["containers"]
+        return [one["name"] for one in container["env"] if "CRL" in one["name"]]
+
+    named, password = "--set=tls.crlSecret=c", "tls.clientCertAuth=false,auth.rootPasswordSecret=p"
+    assert crl_variables() == []
+    assert crl_variables(named) == ["ETCD_CLIENT_CRL_FILE", "ETCD_PEER_CRL_FILE"]
+    assert crl_variables(f"{named},{password}") == ["ETCD_PEER_CRL_FILE"]
+
+
 @pytest.mark.parametrize(
     ("values", "named"),
     [
@@ -178,6 +190,9 @@ def test_cert_manager_issues_the_secrets_that_the_pods_mount():
         ("replicas=3", "replicas"),
         ("tls.source=secrets", "memberSecret"),
         ("tls.source=cert-manager", "issuerRef"),
+        ("tls.crlSecret=a", "tls.crlSecret"),
+        ("config.peer-crl-file=/a", "config.peer-crl-file"),
+        ("extraEnv[0].name=ETCD_CLIENT_CRL_FILE", "ETCD_CLIENT_CRL_FILE"),
         ("persistence.size=8", "size"),
         ("autoCompaction.retention=1d", "retention"),
         ("backup.enabled=true", "store"),

@@ -3,6 +3,14 @@
   resources: [secrets]
   resourceNames: [{{ . }}-ca, {{ . }}-member, {{ . }}-client]
   verbs: [get, create, patch, update]
+- apiGroups: [""]
+  resources: [configmaps]
+  resourceNames: [{{ . }}-revoke]
+  verbs: [get]
+- apiGroups: [apps]
+  resources: [statefulsets/scale]
+  resourceNames: [{{ quote . }}]
+  verbs: [get]
 {{- end }}
 
 {{- /* Takes the context and the hosts. */}}

@@ -7,6 +7,7 @@ metadata:
 spec:
   {{- $members := dict "matchLabels" (include "kvorum.labels" (list . "member") | fromYaml) }}
   {{- $backup := dict "matchLabels" (include "kvorum.labels" (list . "backup") | fromYaml) }}
+  {{- $certificates := dict "matchLabels" (include "kvorum.labels" (list . "certificates") | fromYaml) }}
   podSelector: {{ toJson $members }}
   policyTypes: [Ingress]
   ingress:
@@ -17,6 +18,7 @@ spec:
       from:
         - podSelector: {{ toJson $members }}
         - podSelector: {{ toJson $backup }}
+        - podSelector: {{ toJson $certificates }}
         {{- range dig "clients" (list (dict "podSelector" dict)) .Values.networkPolicy }}
         - {{ toJson . }}
         {{- end }}

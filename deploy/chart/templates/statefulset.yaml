@@ -58,6 +58,20 @@
 {{- /* A trusted CA alone makes etcd ask for a certificate. */}}
 {{- $_ := set (unset $flags "trusted-ca-file") "client-cert-auth" false }}
 {{- end }}
+{{- $crlSecret := .Values.tls.crlSecret | default "" }}
+{{- if $crlSecret }}
+{{- if not (has .Values.tls.source (list "cert-manager" "secrets")) }}
+{{- fail "tls.crlSecret needs tls.source=cert-manager or secrets: with chart, the Job keeps the list" }}
+{{- end }}
+{{- $_ := set $flags "peer-crl-file" "/etc/etcd/crl/ca.crl" }}
+{{- if include "kvorum.clientCertAuth" . }}
+{{- $_ := set $flags "client-crl-file" "/etc/etcd/crl/ca.crl" }}
+{{- end }}
+{{- end }}
+{{- /* Another list would replace the chart's, whose revocations would then have no effect. */}}
+{{- if or $crlSecret (eq .Values.tls.source "chart") }}
+{{- $decided = print $decided "|-crl-file$" }}
+{{- end }}
 {{- range .Values.extraEnv }}
 {{- if and $password (has .name (list "ETCDCTL_USER" "ETCDCTL_PASSWORD")) }}
 {{- fail (printf "extraEnv cannot set %s: auth.rootPasswordSecret replaces that" .name) }}
@@ -131,6 +145,9 @@ spec:
             - name: ETCD_{{ $flag | upper | replace "-" "_" }}
               value: {{ include "kvorum.string" $value }}
             {{- end }}
+            {{- if eq .Values.tls.source "chart" }}
+            - {name: KVORUM_CRL_FILE, value: /etc/etcd/member/ca.crl}
+            {{- end }}
             - name: ETCDCTL_ENDPOINTS
               value: $(ETCD_ADVERTISE_CLIENT_URLS)
             - {name: XDG_STATE_HOME, value: /tmp}
@@ -172,6 +189,9 @@ spec:
             - {name: member-tls, mountPath: /etc/etcd/member, readOnly: true}
             - {name: client-tls, mountPath: /etc/etcd/client, readOnly: true}
             {{- end }}
+            {{- if $crlSecret }}
+            - {name: crl-tls, mountPath: /etc/etcd/crl, readOnly: true}
+            {{- end }}
             {{- if $mountsRestoreSecret }}
             - {name: restore-env, mountPath: /etc/etcd/restore, readOnly: true}
             {{- end }}
@@ -187,6 +207,10 @@ spec:
         {{- if $hasTls }}
         {{- include "kvorum.secretVolume" (list . "member") | nindent 8 }}
         {{- include "kvorum.secretVolume" (list . "client") | nindent 8 }}
+        {{- end }}
+        {{- with $crlSecret }}
+        - name: crl-tls
+          secret: {secretName: {{ quote . }}, defaultMode: 288}
         {{- end }}
         {{- if $mountsRestoreSecret }}
         # Optional, so that the members still start when it has been deleted after the restore.

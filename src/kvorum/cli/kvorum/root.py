@@ -187,7 +187,7 @@ POD = Group(
     {
         "certificates": (
             f"{_COMMANDS}.pod:certificates",
-            "Create or renew the release's TLS Secrets",
+            "Create or renew the release's TLS Secrets, and revoke certificates",
         ),
         "run": (f"{_COMMANDS}.pod:run", "Run the Pod's member, and keep it in the cluster"),
     },

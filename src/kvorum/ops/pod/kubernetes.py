@@ -29,8 +29,8 @@ def read(path: str, group: str = _CORE) -> dict[str, Any]:
 
 def write(
     kind: str, name: str, version: str, data: dict[str, str], drop_annotations: Sequence[str] = ()
-) -> None:
-    """Set keys of a ConfigMap or Secret. What others have added to it stays.
+) -> str:
+    """Set keys of a ConfigMap or Secret, and return its new version. Other keys stay.
 
     Raises:
         OperationError: also if it is no longer at `version`, or no longer missing if that is "".
@@ -46,7 +46,8 @@ def write(
         form, manager = "apply-patch+yaml", secrets.token_hex(8)
     body = {"apiVersion": "v1", "kind": kind, "metadata": metadata, "data": data}
     path = f"{kind.lower()}s/{name}?fieldManager={manager}"
-    _request("PATCH", _CORE, path, form, json.dumps(body))
+    stored = _request("PATCH", _CORE, path, form, json.dumps(body))
+    return str(stored["metadata"]["resourceVersion"])
 
 
 def _request(method: str, group: str, path: str, form: str, body: str | None) -> dict[str, Any]:

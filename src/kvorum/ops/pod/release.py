@@ -18,6 +18,12 @@ _REQUEST: Final = "recover-from"
 _POD_URL: Final = re.compile(r"\w+://(?P<pod>[^.]+)\.(?P<service>[^.]+\.[^.]+)\.svc[.:]")
 
 
+def read_replicas(name: str) -> int | None:
+    """Return the size of a StatefulSet, or None if it is missing. Raises OperationError."""
+    scale = kubernetes.read(f"statefulsets/{name}/scale", _APPS)
+    return int(scale["spec"].get("replicas", 0)) if scale else None
+
+
 class Release(NamedTuple):
     """`name` is the StatefulSet's. The URLs have `{}` in place of a Pod's ordinal.
 
@@ -50,8 +56,7 @@ class Release(NamedTuple):
         return int(ordinal) if name == self.name and ordinal.isdecimal() else NO_POD
 
     def read_replicas(self) -> int | None:
-        scale = kubernetes.read(f"statefulsets/{self.name}/scale", _APPS)
-        return int(scale["spec"].get("replicas", 0)) if scale else None
+        return read_replicas(self.name)
 
     def read_values_hash(self) -> str:
         """Return the `VALUES_HASH` that a new Pod would get."""

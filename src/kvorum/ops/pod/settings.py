@@ -1,7 +1,7 @@
 """What the chart tells a member's Pod."""
 
-from collections.abc import Callable, Sequence
-from dataclasses import dataclass
+from collections.abc import Callable, Mapping, Sequence
+from dataclasses import dataclass, field
 
 from kvorum.ops.pod.release import Release
 from kvorum.ops.pod.volume import Directories
@@ -23,6 +23,8 @@ class PodSettings:
     """If set, a new cluster has authentication enabled. The password can change at any time."""
     relies_on_auth: bool = False
     """The member has TLS, but asks for no client certificate."""
+    crl_variables: Mapping[str, str] = field(default_factory=dict)
+    """The member's settings that name the CRL of the certificate Job."""
 
     @property
     def name(self) -> str:

@@ -5,6 +5,7 @@ import os
 import signal
 from collections.abc import Callable
 from contextlib import aclosing, suppress
+from pathlib import Path
 from typing import Final
 from urllib.parse import urlsplit
 
@@ -20,6 +21,7 @@ from kvorum.ops.pod.new_cluster import stage_cluster
 from kvorum.ops.pod.observer import Observer
 from kvorum.ops.pod.quorum import Quorum, QuorumFinder
 from kvorum.ops.pod.settings import PodSettings
+from kvorum.presence import path_exists
 from kvorum.resolving import resolve
 
 BUSY_S: Final = 0.5
@@ -168,9 +170,12 @@ class Supervisor:
         return self._member is not None and self._member.returncode is None
 
     async def _start_member(self) -> None:
+        for path in self._pod.crl_variables.values():
+            if not path_exists(Path(path)):  # in an upgrade, the Job runs at the same time
+                raise OperationError(f"{path} is missing: the certificate Job has yet to write it")
         # The member has no use for the client's settings, which may include the root password.
         names = [name for name in os.environ if not name.startswith("ETCDCTL_")]
-        variables = {name: os.environ[name] for name in names}
+        variables = {name: os.environ[name] for name in names} | dict(self._pod.crl_variables)
         self._member = await asyncio.create_subprocess_exec("etcd", env=variables)
 
     async def _stop_member(self) -> None:

@@ -1,28 +1,114 @@
+"""The chart's certificate Job, against an API server in memory. `tests/chart` has a real one."""
+
+from base64 import b64decode
+
 import pytest
+from cryptography import x509
 
 from kvorum.ops.errors import OperationError
-from kvorum.ops.pod import kubernetes
-from kvorum.ops.pod.certificates import issue_secrets
+from kvorum.ops.pod import certificates, kubernetes
+from kvorum.tls.blocks import decode
+from kvorum.tls.der import Cert
 
 
-def test_deleted_ca_is_not_replaced_under_the_members(monkeypatch, tmp_path_factory):
-    stored = {}
+class Release:
+    def __init__(self, monkeypatch, tmp_path_factory):
+        self.stored = {"statefulsets/db/scale": {"spec": {"replicas": 3}}}
+        self.presented = {}
+        """By Pod: a certificate, or why it is unreachable. The others follow the Secret."""
+        self._directories = tmp_path_factory
+        monkeypatch.setattr(kubernetes, "read", lambda path, _="": self.stored.get(path, {}))
+        monkeypatch.setattr(kubernetes, "write", self._write)
+        monkeypatch.setattr(certificates, "presented_certificate", self._present)
+        monkeypatch.setattr(certificates, "REPLACEMENT_S_MAX", 0.0)
 
-    def write(kind, name, version, data):
-        stored[f"secrets/{name}"] = {"data": data}
+    def _write(self, kind, name, version, data):
+        old = self.stored.get(f"secrets/{name}", {"data": {}, "metadata": {"resourceVersion": ""}})
+        assert old["metadata"]["resourceVersion"] == version
+        metadata = {"resourceVersion": f"{version}+"}
+        self.stored[f"secrets/{name}"] = {"data": old["data"] | data, "metadata": metadata}
+        return metadata["resourceVersion"]
 
-    def issue():
-        issue_secrets("db", ["db"], tmp_path_factory.mktemp("work"))
+    def _present(self, url, tls, verify):
+        pod = url.removeprefix("https://").removesuffix(".domain:2379")
+        return self.presented.get(pod) or parsed(self.file("member"))
 
-    monkeypatch.setattr(kubernetes, "read", lambda path: stored.get(path, {}))
-    monkeypatch.setattr(kubernetes, "write", write)
-    issue()
-    del stored["secrets/db-ca"]
-    before = dict(stored)
+    def file(self, role, key="tls.crt"):
+        return b64decode(self.stored[f"secrets/db-{role}"]["data"][key])
+
+    def run_job(self, *to_revoke):
+        data = {f"{number}.crt": pem.decode() for number, pem in enumerate(to_revoke)}
+        self.stored["configmaps/db-revoke"] = {"data": data} if data else {}
+        certificates.issue_secrets("db", ["*.domain"], self._directories.mktemp("work"), print)
+
+    def listed(self):
+        return {one.serial_number for one in x509.load_der_x509_crl(self.file("member", "ca.crl"))}
+
+
+def parsed(pem):
+    return Cert(next(decode(pem)).content)
+
+
+@pytest.fixture
+def release(monkeypatch, tmp_path_factory):
+    release = Release(monkeypatch, tmp_path_factory)
+    release.run_job()
+    return release
+
+
+def test_deleted_ca_is_not_replaced_under_the_members(release):
+    del release.stored["secrets/db-ca"]
+    before = dict(release.stored)
     with pytest.raises(OperationError, match="restore the Secret db-ca, or delete db-member"):
-        issue()
-    assert stored == before
+        release.run_job()
+    assert release.stored == before
 
-    del stored["secrets/db-member"]
-    issue()
-    assert len({secret["data"]["ca.crt"] for secret in stored.values()}) == 1
+    del release.stored["secrets/db-member"]
+    release.run_job()
+    assert len({release.file(role, "ca.crt") for role in ("ca", "member", "client")}) == 1
+
+
+@pytest.mark.parametrize("role", ["client", "member"])
+def test_revocation_covers_the_earlier_certificates_for_good(release, role):
+    del release.stored["secrets/db-ca"]["data"]["issued.json"]  # as 0.10.0 leaves the Secrets
+    del release.stored["secrets/db-member"]["data"]["ca.crl"]
+    backup, pems = release.stored["secrets/db-ca"], []
+    for _ in range(3):
+        pems.append(release.file(role))
+        release.run_job()
+    assert not release.listed()
+    release.run_job(pems[1])
+    expected = {parsed(pem).serial for pem in pems[:2]}
+    assert release.listed() == expected
+    for lose in (
+        lambda: release.stored.pop("secrets/db-member"),
+        lambda: release.stored.update({"secrets/db-ca": backup}),
+    ):
+        lose()
+        release.run_job()
+        assert release.listed() == expected
+
+
+def test_members_pair_is_revoked_only_once_it_is_replaced(release):
+    member, client = release.file("member"), release.file("client")
+    for presented, reason in (
+        ({"db-2": parsed(member)}, "still used by db-2"),
+        ({"db-0": "refused", "db-1": "refused"}, "cannot reach db-0"),
+    ):
+        release.presented = presented
+        with pytest.raises(OperationError, match=reason):
+            release.run_job(member, client)
+        assert release.listed() == {parsed(client).serial}
+        release.run_job()
+        assert release.listed() == {parsed(client).serial}
+    release.presented = {"db-0": "refused"}
+    release.run_job(member)
+    assert release.listed() == {parsed(client).serial, parsed(member).serial}
+
+
+def test_invalid_entry_revokes_nothing_but_the_pairs_are_renewed(release):
+    for entry in (b"", release.file("ca", "ca.crt"), release.file("client") * 2):
+        client = release.file("client")
+        with pytest.raises(OperationError, match=r"1\.crt in the ConfigMap db-revoke: "):
+            release.run_job(client, entry)
+        assert (release.listed(), release.file("client") == client) == (set(), False)

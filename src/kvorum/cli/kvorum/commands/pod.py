@@ -50,7 +50,21 @@ def _read_settings(call: Context) -> PodSettings:
         values_hash=_require_variable(VALUES_HASH),
         read_root_password=read_root_password,
         relies_on_auth=has_tls and os.environ.get("ETCD_CLIENT_CERT_AUTH") == "false",
+        crl_variables=_crl_variables(),
     )
+
+
+def _crl_variables() -> dict[str, str]:
+    """Return the variables that make the member load the chart's own CRL.
+
+    The chart does not set them itself: the Job of an older image writes no such file.
+    """
+    if not (path := os.environ.get("KVORUM_CRL_FILE")):
+        return {}
+    names = ["ETCD_PEER_CRL_FILE"]
+    if os.environ.get("ETCD_CLIENT_CERT_AUTH") == "true":
+        names.append("ETCD_CLIENT_CRL_FILE")
+    return dict.fromkeys(names, path)
 
 
 def _read_release() -> tuple[Release, int]:
@@ -79,4 +93,4 @@ def _require_variable(name: str) -> str:
 @flag("host", STRINGS, [], "a name or address of the members; repeatable")
 def certificates(call: Context) -> None:
     with offline(), work_directory("") as work:
-        issue_secrets(call.get_str("name"), call.get_strings("host"), work)
+        issue_secrets(call.get_str("name"), call.get_strings("host"), work, report_progress)
