@@ -273,6 +273,20 @@ def test_member_that_would_be_open_is_refused_before_the_change(site: Site, kind
 
 
 @pytest.mark.extended
+@pytest.mark.parametrize("kind", ["kvorum", "stock3.6"])
+def test_bad_flags_are_refused_before_the_cluster_changes(site: Site, kind: str) -> None:
+    at = site.found(MTLS, f"--client-crl-file={site.pki.authority.crl_path}", kind=kind)
+    for command, flags, reason in (
+        ("add", "--no-such-flag", "not defined: -no-such-flag"),
+        ("replace", "--tls-min-version=TLS1.3 --tls-max-version=TLS1.2", "greater than max"),
+        ("add", "--client-crl-file=", "give it --client-crl-file"),
+    ):
+        done = kvorum("member", *words_of(command, MTLS), *at, "--", *flags.split())
+        assert (done.returncode, reason in done.stderr) == (REFUSED, True), done.stderr
+    assert len(answer_of("member", "list", *at)["members"]) == 1
+
+
+@pytest.mark.extended
 @pytest.mark.parametrize("form", ["command", "pod"])
 def test_member_inherits_the_crl_and_the_rule_for_peers(site: Site, form: str) -> None:
     site.issue()

@@ -31,6 +31,10 @@ async def test_unreachable_peer_port_may_require_a_certificate() -> None:
         ("--config-file=/etcd.yaml", {}, "no --config-file"),
         ("--name=m4", {"client-crl-file": "/ca.crl"}, "--client-crl-file"),
         ("--client-crl-file=/own.crl", {"client-crl-file": "/ca.crl"}, ""),
+        ("--client-crl-file=", {"client-crl-file": "/ca.crl"}, "--client-crl-file"),
+        ("--client-crl-file=", {}, ""),
+        ("--client-cert-auth=false", {"client-cert-auth": ""}, "--client-cert-auth=true"),
+        ("--client-cert-auth=false", {}, ""),
     ],
 )
 def test_flags_that_leave_a_way_in_are_refused(flag, other, missing) -> None:
@@ -55,6 +59,15 @@ def test_flags_that_leave_a_way_in_are_refused(flag, other, missing) -> None:
 async def test_members_that_serve_only_their_own_machine(advertised, flags, is_local) -> None:
     member = MemberView(1, "m1", ("http://10.0.0.1:2380",), (advertised,), False)
     assert (await probe_access([member], [["etcd", *flags]])).is_local == is_local
+
+
+def test_address_check_is_skipped_only_if_another_member_may_skip_it() -> None:
+    skip, ca = "peer-skip-client-san-verification", "peer-trusted-ca-file"
+    args = ["--initial-advertise-peer-urls=https://m4:2380", f"--{ca}=/ca.crt", f"--{skip}"]
+    for other in ({}, {ca: "/ca.crt", skip: ""}):
+        Access({PEER: "guarded"}, [other], False).check("m4", args, Checks(print))
+    with pytest.raises(RefusedError, match=f"no --{skip}"):
+        Access({PEER: "guarded"}, [{ca: "/ca.crt"}], False).check("m4", args, Checks(print))
 
 
 def inherited_from(command_lines, given):

@@ -23,6 +23,10 @@ from kvorum.tls.names import PeerIdentity
 CHECK: Final = "tls"
 """Its name for `--skip-check`."""
 
+_SKIP_SAN: Final = tuple(
+    f"{prefix}peer-skip-client-san-verification" for prefix in ("", "experimental-")
+)
+
 Flags = Mapping[str, str]
 
 
@@ -47,8 +51,7 @@ class Port:
 
     def has_auto_tls(self, flags: Flags) -> bool:
         """Return whether it uses a self-signed certificate, with which etcd checks none."""
-        is_on = flags.get(f"{self.prefix}auto-tls", "false").lower() not in {"false", "f", "0"}
-        return is_on and not flags.get(f"{self.prefix}cert-file")
+        return _is_on(flags, f"{self.prefix}auto-tls") and not flags.get(f"{self.prefix}cert-file")
 
 
 CLIENT: Final = Port(
@@ -109,7 +112,7 @@ class Access:
             f"--{flag}"
             for port in self.guarded
             for names in port.restrictions
-            if flags.keys().isdisjoint(names)
+            if not _sets_any(flags, names)
             for flag in names
         ]
         if unseen:
@@ -117,7 +120,7 @@ class Access:
                 "The members' variables and configuration files cannot be seen. If they set any of"
                 f" these, {name} needs it too: {', '.join(unseen)}."
             )
-        if PEER in self.guarded and flags.keys().isdisjoint(PEER_RULES):
+        if PEER in self.guarded and not _sets_any(flags, PEER_RULES):
             checks.report_progress(
                 f"warning: any certificate of the peer CA will open the peer port of {name}. It"
                 f" does not get {MEMBERS_ONLY}, because not every member is known to have that name"
@@ -135,8 +138,14 @@ class Access:
             yield f"--{port.prefix}cert-file instead of --{port.prefix}auto-tls"
         for names in port.restrictions:
             used = [name for name in names if any(other.get(name) for other in self.flags)]
-            if used and flags.keys().isdisjoint(names):
+            if used and not _sets_any(flags, names):
                 yield " or ".join(f"--{name}" for name in used)
+        auth = f"{port.prefix}client-cert-auth"
+        is_turned_off = auth in flags and not _is_on(flags, auth)
+        if is_turned_off and any(_is_on(other, auth) for other in self.flags):
+            yield f"--{auth}=true"
+        if port is PEER and not any(map(_skips_address_check, self.flags)):
+            yield from (f"no --{name}" for name in _SKIP_SAN if _is_on(flags, name))
 
 
 async def probe_access(
@@ -164,6 +173,20 @@ async def probe_access(
     client_urls += [url for own in flags for url in CLIENT.listen_urls(own)]
     is_local = not any(map(_is_remote, client_urls))
     return Access(guarded, flags, all(names) and not has_other, is_local)
+
+
+def _sets_any(flags: Flags, names: Sequence[str]) -> bool:
+    """Return whether one has a value. An empty one, as of an unset variable, is no check."""
+    return any(flags.get(name, "").strip(",") for name in names)
+
+
+def _is_on(flags: Flags, name: str) -> bool:
+    return flags.get(name, "false").lower() not in {"false", "f", "0"}
+
+
+def _skips_address_check(flags: Flags) -> bool:
+    """Return whether a member skips it, or may: one without a CA here has hidden settings."""
+    return "peer-trusted-ca-file" not in flags or any(_is_on(flags, name) for name in _SKIP_SAN)
 
 
 def _find_guard(port: Port, member: MemberView, urls: Sequence[str]) -> str:
