@@ -24,7 +24,7 @@ from tests.support.runbook.manual_operator import Operator
 from tests.support.servers import free_port, start_server
 from tests.support.waiting import wait_until
 
-CERTIFICATES = "--cacert /etc/etcd/ca.crt --cert /etc/etcd/root.crt --key /etc/etcd/root.key"
+CERTIFICATES = "--cacert /etc/etcd/ca.crt --cert /etc/etcd/backup.crt --key /etc/etcd/backup.key"
 
 
 def named_metrics(*groups: str) -> set[str]:
