@@ -72,11 +72,8 @@ async def test_client_that_knows_the_new_password_loses_no_event() -> None:
             await root.auth.user_change_password("ann", password)
         checks, count = asyncio.create_task(wait_for_checks(server, root)), 0
         while not checks.done():
-            await root.kv.put(b"a", b"%d" % (count := count + 1))
+            await root.kv.put(b"a", value := b"%d" % (count := count + 1))
+            assert await next_value(watcher) == value
         await checks
-        values: list[bytes] = []
-        while len(values) < count:
-            values += [event.kv.value for event in (await anext(watcher)).events]
-        assert values == [b"%d" % number for number in range(1, count + 1)]
         ended = r'grpc_server_handled_total\{grpc_code="Unavailable",.*"etcdserverpb.Watch".*'
         assert server.metric(ended) == 1
