@@ -21,7 +21,9 @@ from tests.support.ops.pod.model import release_in
 
 async def test_each_restore_has_a_later_revision_and_the_current_password(tmp_path, monkeypatch):
     monkeypatch.setattr(bump, "unix_ms", itertools.count(2 * 10**12).__next__)
-    monkeypatch.setattr("kvorum.auth.store.hash_password", lambda text, _: hash_password(text, 4))
+    monkeypatch.setattr(
+        "kvorum.auth.store.rehash_password", lambda text, *_: hash_password(text, 4)
+    )
     monkeypatch.setattr(new_cluster, "RESTORE_SECRET", tmp_path)
     directories, revisions = volume.Directories(tmp_path / "data"), [1]
     restore = ["sh", "-c", f'cp -r "$SOURCE" {directories.scratch}']
@@ -61,7 +63,9 @@ def first_pod(path, **fields):
 
 
 async def test_each_attempt_stages_the_secret_s_password_or_nothing(tmp_path, monkeypatch):
-    monkeypatch.setattr("kvorum.auth.store.hash_password", lambda text, _: hash_password(text, 4))
+    monkeypatch.setattr(
+        "kvorum.auth.store.rehash_password", lambda text, *_: hash_password(text, 4)
+    )
     secret = tmp_path / "password"
     pod = first_pod(tmp_path, read_root_password=partial(read_password, secret))
     for invalid in (b"", b"\xff"):
