@@ -257,10 +257,10 @@ class AuthStore:
         user = self.user(request.name)
         user.password = _password(request, user, self._bcrypt_cost)
         self._put_user(user)
-        if account := self._accounts.get(request.name):
-            account.set_password(user.password)
         self._changed()
         self._log_out(request.name)
+        if account := self._accounts.get(request.name):
+            account.set_password(user.password)
 
     def user_grant_role(self, request: AuthUserGrantRoleRequest) -> None:
         user = self.user(request.user)
