@@ -8,30 +8,13 @@ from kvorum.ops.deploy.pods import as_yaml
 from kvorum.ops.exact_json import read_json
 from kvorum.ops.invisible import CONTROL, visible
 from kvorum.ops.json_yaml import json_as_yaml
-from kvorum.ops.keys.kubernetes import ENCRYPTED, decode, is_secret, parse_object, to_serializable
-from kvorum.ops.keys.kubernetes_schema import MAGIC
+from kvorum.ops.keys.kubernetes import decode, is_object, is_secret, to_serializable
 from kvorum.proto.kv_pb2 import KeyValue
 
 FORMATS = ("kubernetes", "json", "yaml", "text", "hex")
 INDENTS_MAX = 40
 _PRINTABLE = bytes(byte if 32 <= byte < 127 else ord(".") for byte in range(256))
-_ROOTS = (b"/registry/", b"/kubernetes.io/")
-_SECRETS_PREFIXES = tuple(root + b"secrets/" for root in _ROOTS)
 _JSON_TOKEN = re.compile(r'"(?:[^"\\]+|\\.)*+"|\[\s*\]|\{\s*\}|[][{},:]|[^][{},:"\s]+')
-
-
-def is_hidden(kv: KeyValue) -> bool:
-    """Return whether a value is a Kubernetes Secret, or is stored unencrypted where those are."""
-    is_placed = kv.key.startswith(_SECRETS_PREFIXES) and not kv.value.startswith(ENCRYPTED)
-    return (is_placed and bool(kv.value)) or is_secret(kv.value)
-
-
-def is_object(kv: KeyValue) -> bool:
-    """Return whether an API server has stored this value."""
-    if kv.value.startswith((MAGIC, ENCRYPTED)):
-        return True
-    found = parse_object(kv.value)
-    return found is not None and (kv.key.startswith(_ROOTS) or "uid" in found["metadata"])
 
 
 def editable_text(data: bytes) -> str | None:
@@ -70,7 +53,7 @@ class Value:
 
     def __init__(self, kv: KeyValue, *, reveal: bool) -> None:
         self.data, self._kv, self._reveal = kv.value, kv, reveal
-        self.is_hidden = not reveal and is_hidden(kv)
+        self.is_hidden = not reveal and is_secret(kv)
 
     @cached_property
     def formats(self) -> list[str]:
@@ -94,10 +77,10 @@ class Value:
 
     def render(self, form: str) -> str:
         """Return the value in one of its `formats`."""
-        if self.is_hidden and not is_secret(self.data):
+        if self.is_hidden and not (is_object(self._kv) or self._json):
             return "(hidden)"  # in a format whose fields cannot be masked
         if form == "kubernetes":
-            document = to_serializable(decode(self.data), secrets=self._reveal)
+            document = to_serializable(decode(self._kv), secrets=self._reveal)
             return as_yaml(document, allow_unicode=True)
         if form == "json":
             return visible(indented(self.data.decode()))

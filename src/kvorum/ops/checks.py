@@ -5,6 +5,8 @@ from dataclasses import dataclass, field
 
 from kvorum.ops.errors import ProgressCallback, RefusedError
 
+CHECKSUM_CHECK = "checksum"
+
 
 @dataclass
 class Checks:

@@ -112,6 +112,10 @@ KEYS = Group(
             f"{_COMMANDS}.keys.busy:busy",
             "Find hot keys, prefixes and clients by sampling requests",
         ),
+        "deletions": (
+            f"{_COMMANDS}.keys.deletions:deletions",
+            "List what was deleted, when and where",
+        ),
         "diff": (
             f"{_COMMANDS}.keys.inspect:diff",
             "Show how keys differ between two revisions or times",

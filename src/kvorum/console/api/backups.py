@@ -121,7 +121,7 @@ async def restore_command(call: Call) -> Documents:
     point = point.removeprefix("--to-time=").removeprefix("--to-revision=")  # as errors name it
     point = "" if point.lower() == "latest" else point
     revision = int(point) if point.isdecimal() and len(point) < 20 else None
-    time_ms = parse_time(point) if point and revision is None else None
+    time_ms = parse_time(point, is_utc=True) if point and revision is None else None
     url, store = _store_of(call)
     target = RestoreTarget(revision=revision, time_ms=time_ms, lineage=lineage)
     _, (backup, *_) = await to_daemon_thread(find_backups, store, target)

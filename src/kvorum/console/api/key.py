@@ -8,11 +8,13 @@ from kvorum.console.api.call import Call, Document, Documents
 from kvorum.console.api.keys import describe_lease, summarize
 from kvorum.console.diffs import compare
 from kvorum.console.previews import changes, kubectl_edit, writers
-from kvorum.console.values import FORMATS, Value, editable_text, is_object
+from kvorum.console.values import FORMATS, Value, editable_text
 from kvorum.errors import CompactedError, KeyNotFoundError
 from kvorum.ops.keys.browse import prefix_below
 from kvorum.ops.keys.edit import digest_of
 from kvorum.ops.keys.history import read_history
+from kvorum.ops.keys.kubernetes import is_object
+from kvorum.ops.keys.kubernetes_roots import learn_roots_of
 from kvorum.ops.keys.names import format_key
 from kvorum.ops.keys.reader import FIRST_REVISION
 from kvorum.proto.kv_pb2 import KeyValue
@@ -27,6 +29,8 @@ PARENTS_MAX = 20
 
 async def fetch(call: Call, revision: int = 0) -> KeyValue | None:
     kvs = (await call.client.kv.get(call.key("key", required=True), revision=revision)).kvs
+    if kvs:
+        await learn_roots_of(call.client, kvs[0])
     return kvs[0] if kvs else None
 
 
@@ -47,7 +51,7 @@ async def _rendered(call: Call) -> tuple[KeyValue, str, Document]:
     response = await call.client.kv.get(call.key("key", required=True), revision=revision)
     if not response.kvs:
         raise KeyNotFoundError
-    kv = response.kvs[0]
+    await learn_roots_of(call.client, kv := response.kvs[0])
 
     def render() -> tuple[KeyValue, str, Document]:
         stored, source, form = Value(kv, reveal=reveal), editable_text(kv.value), wanted
@@ -130,6 +134,8 @@ async def history(call: Call) -> Documents:
     key = call.key("key", required=True)
     current = await fetch(call)
     found = await read_history(call.client, key, VERSIONS_MAX, call.number("until"))
+    for kv in found.versions:
+        await learn_roots_of(call.client, kv)
     yield {
         "versions": await asyncio.to_thread(_versions, found.versions),
         "omitted": found.omitted,

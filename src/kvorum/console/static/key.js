@@ -133,8 +133,8 @@ async function history({ key, until = 0, after }, signal) {
       isObject &&
       note(
         prose(
-          "Restore a Kubernetes object with the flag `--kubernetes`, or the API server may delete " +
-            "it again. See `kvorum keys undelete --help` and `kvorum keys rollback --help`.",
+          "Restore a Kubernetes object with `kvorum keys undelete` or `kvorum keys rollback`. " +
+            "They adjust it, so that the API server does not delete it again.",
         ),
       ),
     !omitted &&

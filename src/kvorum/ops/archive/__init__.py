@@ -1,5 +1,1 @@
 """The history of some keys in a backup store or a snapshot file, read without a restore."""
-
-from typing import Final
-
-CHECKSUM_CHECK: Final = "checksum"

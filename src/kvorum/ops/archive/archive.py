@@ -9,9 +9,11 @@ Every method blocks.
 """
 
 import marshal
+from bisect import bisect_left
 from collections import defaultdict
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import closing
+from operator import itemgetter
 from time import monotonic
 from typing import Final, Self
 
@@ -19,13 +21,13 @@ from kvorum.datadir.incremental import KEY_KIND, TIME_KIND, read_changes
 from kvorum.errors import CorruptionError
 from kvorum.mvcc.keyvalue import key_of, parse
 from kvorum.mvcc.revision import is_tombstone, main_of
-from kvorum.ops.archive.sources import SnapshotFile, Source, damaged_error
+from kvorum.ops.archive.sources import SnapshotFile, Source, Unpacked, damaged_error
 from kvorum.ops.backup.catalog.layout import Backup, Segment, format_time
 from kvorum.ops.backup.catalog.recent import CHAINS
 from kvorum.ops.errors import ProgressCallback, RefusedError
 from kvorum.ops.keys.history_reader import Gap
 from kvorum.ops.keys.pager import Range, is_in_range
-from kvorum.ops.keys.reader import FIRST_REVISION, REPORT_INTERVAL_S
+from kvorum.ops.keys.reader import FIRST_REVISION, REPORT_INTERVAL_S, KeyAt
 from kvorum.ops.keys.sealed import Place, SealedFile, SealedKeys
 from kvorum.proto.kv_pb2 import KeyValue
 from kvorum.storage.buckets import decode_u64
@@ -63,6 +65,8 @@ class Archive:
         self._file = SealedFile()
         self._places: dict[str, dict[int, tuple[Place, ...]]] = defaultdict(dict)
         """The selected rows: by directory, and by a segment's first revision or 0 for the rest."""
+        self._times: dict[int, int] = {}
+        """Of the selected deletions in the segments that were read."""
         self._reported_s = monotonic()
 
     def join(self, witnesses: Iterable[KeyValue], oldest: int, now: int, advice: str) -> None:
@@ -110,25 +114,28 @@ class Archive:
 
         return self._from_intact_chain(revision, read_chain)
 
-    def values_at(self, revisions: Mapping[bytes, int]) -> SealedKeys:
+    def values_at(self, wanted: Iterable[KeyAt]) -> SealedKeys:
         """Return keys, each at its own revision, if it existed. Raises RefusedError."""
-        found, pending = SealedKeys(self._file), dict(revisions)
+        found, pending = SealedKeys(self._file), sorted(wanted, key=itemgetter(1))
 
         def read_chain(backup: Backup) -> None:
-            wanted = {key for key, revision in pending.items() if revision >= backup.oldest}
-            for revision, key, stored in self._chain_changes(backup, max(pending.values())):
-                if key in wanted and revision <= pending[key]:
+            first = bisect_left(pending, backup.oldest, key=itemgetter(1))
+            revisions: dict[bytes, list[int]] = {}
+            for key, revision in pending[first:]:
+                revisions.setdefault(key, []).append(revision)
+            for revision, key, stored in self._chain_changes(backup, pending[-1][1]):
+                if key in revisions and revision <= revisions[key][-1]:
                     if stored:
                         found.add(parse(stored))
-                    wanted.remove(key)
-                    del pending[key]
-                    if not wanted:
+                    del revisions[key][bisect_left(revisions[key], revision) :]
+                    if not revisions[key]:
+                        del revisions[key]
+                    if not revisions:
                         break
-            for key in wanted:
-                del pending[key]
+            del pending[first:]
 
         while pending:
-            self._from_intact_chain(max(pending.values()), read_chain)
+            self._from_intact_chain(pending[-1][1], read_chain)
         return found
 
     def changes(self, since: int, until: int) -> Iterator[Change | Gap]:
@@ -181,19 +188,18 @@ class Archive:
 
     def time_of(self, revision: int) -> int:
         """Return when the service received a revision, in Unix ms; 0 if no segment has it."""
+        if revision in self._times:
+            return self._times[revision]
         for backup in self._before(revision - 1):
             if backup.newest >= revision:
                 segments = self._source.chain(backup).segments
                 segment = next(one for one in segments if one.last >= revision)
-                time_ms = 0
                 try:
                     (unpacked,) = self._source.segments(backup, [segment])
                 except CorruptionError as error:
                     raise self._damaged_segment(error, backup, segment) from None
-                for kind, key, _ in read_changes(unpacked):
-                    if kind == TIME_KIND:
-                        time_ms = decode_u64(key)
-                    elif kind == KEY_KIND and main_of(key) == revision:
+                for time_ms, row, _ in _timed_rows(unpacked):
+                    if main_of(row) == revision:
                         return time_ms
         return 0
 
@@ -255,11 +261,13 @@ class Archive:
             for segment in segments:
                 if segment.first not in places:
                     try:
-                        records = read_changes(next(fetched))
-                        rows = [(row, stored) for kind, row, stored in records if kind == KEY_KIND]
+                        timed = list(_timed_rows(next(fetched)))
                     except CorruptionError as error:
                         raise self._damaged_segment(error, backup, segment) from None
-                    places[segment.first] = self._keep([rows], 0)
+                    places[segment.first] = self._keep([[one[1:] for one in timed]], 0)
+                    for time_ms, row, stored in timed:
+                        if is_tombstone(row) and self._is_selected(key_of(stored)):
+                            self._times[main_of(row)] = time_ms
                     self._report_slowly(f"  read back to {format_time(segment.begin_ms)}")
                 kept = self._kept(places[segment.first])
                 yield from (change for change in kept if since < change[0] <= until)
@@ -327,6 +335,15 @@ class Archive:
         if monotonic() - self._reported_s >= REPORT_INTERVAL_S:
             self._report(text)
             self._reported_s = monotonic()
+
+
+def _timed_rows(segment: Unpacked) -> Iterator[tuple[int, bytes, bytes]]:
+    time_ms = 0
+    for kind, row, stored in read_changes(segment):
+        if kind == TIME_KIND:
+            time_ms = decode_u64(row)
+        elif kind == KEY_KIND:
+            yield time_ms, row, stored
 
 
 class _DamagedError(RefusedError):

@@ -13,11 +13,10 @@ from typing import Final
 
 from kvorum.client import Client
 from kvorum.datadir.hashkv import compact_revision, newest_revision
-from kvorum.datadir.inputs import has_hash, open_input
+from kvorum.datadir.inputs import open_input
 from kvorum.errors import CompactedError, ConfigError, CorruptionError, PermissionDeniedError
 from kvorum.mvcc.keyvalue import parse
 from kvorum.mvcc.revision import is_tombstone
-from kvorum.ops.archive import CHECKSUM_CHECK
 from kvorum.ops.archive.archive import Archive
 from kvorum.ops.archive.sources import SnapshotFile, StoredLineage, damaged_error
 from kvorum.ops.backup.catalog.codec import Unpacker
@@ -33,6 +32,7 @@ from kvorum.ops.checks import Checks
 from kvorum.ops.errors import OperationError, RefusedError
 from kvorum.ops.keys.pager import PAGE_KEYS, Range
 from kvorum.ops.keys.reader import oldest_revision
+from kvorum.ops.recovery.reading import verify_file
 from kvorum.proto.kv_pb2 import KeyValue
 from kvorum.proto.ranges import prefix_range
 from kvorum.storage.buckets import KEY, MEMBERS, member_key
@@ -147,12 +147,8 @@ async def _open_file(
         raise ConfigError("--age-identity is for a store; a snapshot file is not encrypted")
     source = SnapshotFile(path)
     try:
+        await to_daemon_thread(verify_file, path, checks, "pass a snapshot file")
         backup, members, last = await to_daemon_thread(_describe_file, path)
-        if not has_hash(path):
-            reason = f"{path} has no checksum, so it is a copy of member/snap/db, or was cut short"
-            skip_if = "If it was copied from a stopped member"
-            checks.refuse(CHECKSUM_CHECK, reason, "pass a snapshot file", skip_if)
-        await to_daemon_thread(source.verify)
     except CorruptionError as error:
         raise damaged_error(error, "pass another --store") from None
     cluster = None

@@ -11,19 +11,17 @@ from io import BytesIO
 from pathlib import Path
 from typing import BinaryIO, Final, Protocol, cast
 
-from kvorum.datadir.incremental import revision_at, unobserved_since
-from kvorum.datadir.inputs import HASH_BYTES, has_hash, open_input
-from kvorum.datadir.sha import ChecksumVerifier
+from kvorum.datadir.inputs import open_input
 from kvorum.errors import ConfigError, CorruptionError
 from kvorum.ops.archive.sealed_database import read_bucket
 from kvorum.ops.backup.catalog.codec import Unpacker
 from kvorum.ops.backup.catalog.fetch import download, read_heads
-from kvorum.ops.backup.catalog.layout import Backup, Segment, format_time, read_catalog
-from kvorum.ops.backup.catalog.timeline import windows_at
+from kvorum.ops.backup.catalog.layout import Backup, Segment, read_catalog
 from kvorum.ops.backup.stores.store import Store
 from kvorum.ops.errors import OperationError, RefusedError
 from kvorum.ops.keys.sealed import SealedFile
 from kvorum.ops.recovery.point_in_time import RestoreTarget, find_backups
+from kvorum.ops.recovery.reading import revision_in
 from kvorum.storage.buckets import KEY
 from kvorum.storage.files import Row
 
@@ -99,26 +97,12 @@ class StoredLineage:
             yield Unpacked(name, content.getvalue())
 
     def revision_at(self, time_ms: int, flag: str) -> int:
-        target = RestoreTarget(time_ms=time_ms, lineage=self._lineage)
+        target = RestoreTarget(time_ms=time_ms, lineage=self._lineage, time_flag=flag)
         try:
             backup = find_backups(self._store, target)[1][0]
+            return revision_in(backup, target, lambda one: next(self.segments(backup, [one])))
         except ConfigError as error:
-            text = str(error).replace("--to-time", flag)
-            raise RefusedError(text.replace("--to-revision=", "revision "), "") from None
-        if not (windows := windows_at([backup], time_ms)):
-            return backup.newest
-        (revision, highest), segment = windows[-1].bounds(time_ms), windows[-1].segment_at(time_ms)
-        if segment is None or revision == highest:
-            return revision
-        (unpacked,) = self.segments(backup, [segment])
-        revision = max(revision_at(unpacked, time_ms), revision)
-        if (known_ms := unobserved_since(unpacked, revision, time_ms)) is not None:
-            raise RefusedError(
-                f"the backup service was disconnected from the cluster at {format_time(time_ms)},"
-                f" so the times of the revisions after {revision} are unknown",
-                f"pass {flag}={format_time(known_ms)}, or a revision",
-            )
-        return revision
+            raise RefusedError(str(error), "") from None
 
 
 @dataclass(frozen=True, slots=True)
@@ -139,20 +123,6 @@ class SnapshotFile:
 
     def revision_at(self, time_ms: int, flag: str) -> int:
         raise ConfigError(f"a snapshot file has no times; leave out {flag}, or pass a revision")
-
-    def verify(self) -> None:
-        """Check its SHA-256, or without one its pages. Raises CorruptionError."""
-        if has_hash(self.path):
-            with ChecksumVerifier(self.path, skip_last=HASH_BYTES) as checksum:
-                try:
-                    checksum.check()
-                except ConfigError:
-                    reason = "the file is damaged (SHA-256 mismatch)"
-                    raise CorruptionError(self.path, None, reason) from None
-            return
-        with open_input(self.path) as database:
-            if problems := database.check():
-                raise CorruptionError(self.path, None, "; ".join(problems))
 
 
 def damaged_error(error: CorruptionError, instead: str) -> RefusedError:

@@ -10,7 +10,7 @@ from kvorum.client import Client, compare_mod, op_delete, op_put
 from kvorum.errors import CompactedError, LeaseNotFoundError, PermissionDeniedError, WireError
 from kvorum.ops.cluster_status import fetch_cluster_status
 from kvorum.ops.errors import RefusedError
-from kvorum.ops.keys.reader import Difference, is_too_large, read_keys
+from kvorum.ops.keys.reader import Difference, is_too_large, read_at
 from kvorum.proto.kv_pb2 import KeyValue
 from kvorum.proto.rpc_pb2 import Compare, RequestOp, TxnRequest
 from kvorum.proto.versions import Version
@@ -33,6 +33,7 @@ class Skip(Enum):
     EXPIRED = "its lease has expired; see --without-lease"
     LEASE_DENIED = "its lease has keys that this user may not write; see --without-lease"
     NEWER = "it was written again, and keeps its newer value"
+    OTHER = "it was created again, and the new object stays"
     CONFLICT = "it was written during the command"
     TOO_LARGE = "its transaction exceeds the cluster's --max-request-bytes"
     DENIED = "this user may not write it"
@@ -104,13 +105,14 @@ async def compare_live(
     # Not as a range: the keys may be far apart, with many others or forbidden ones between.
     for some in batched(wanted, OPS_MAX, strict=False):
         try:
-            readable = await read_keys(client, {kv.key: revision for kv in some})
+            readable = await read_at(client, [(kv.key, revision) for kv in some])
         except CompactedError:
-            readable = await read_keys(client, {kv.key: 0 for kv in some})
+            readable = await read_at(client, [(kv.key, 0) for kv in some])
+        current = {key: live for (key, _), live in readable.items()}
         for kv in some:
-            live = readable.get(kv.key)
+            live = current.get(kv.key)
             if live is None or (live.value, live.lease) != (kv.value, kv.lease):
-                yield Difference(kv.key, live, kv), None if kv.key in readable else Skip.DENIED
+                yield Difference(kv.key, live, kv), None if kv.key in current else Skip.DENIED
 
 
 async def plan_overwrite(
@@ -157,13 +159,13 @@ class Writer:
                 *full, pending = _split(pending)
                 count_max, bytes_max = OPS_MAX, BATCH_BYTES_MAX
                 size_bytes = sum(map(_size_of, pending))
-                async for batch in self._apply_each(full):
+                async for batch in self.apply_each(full):
                     yield batch
         is_whole = len(pending) <= OPS_MAX or await _can_nest(self.client)
-        async for batch in self._apply_each([pending] if is_whole else _split(pending)):
+        async for batch in self.apply_each([pending] if is_whole else _split(pending)):
             yield batch
 
-    async def _apply_each(self, parts: Iterable[Sequence[Difference]]) -> AsyncGenerator[Batch]:
+    async def apply_each(self, parts: Iterable[Sequence[Difference]]) -> AsyncGenerator[Batch]:
         for changes in filter(None, parts):
             async for batch in self._apply(changes):
                 yield batch
@@ -191,7 +193,7 @@ class Writer:
                 yield Batch(changes, skip=skip)
                 return
             retries = [[detached]]
-        async for batch in self._apply_each(retries):
+        async for batch in self.apply_each(retries):
             yield batch
 
     async def _commit(self, changes: Sequence[Difference]) -> tuple[Batch, Sequence[Difference]]:

@@ -1,7 +1,7 @@
 """The history of keys: what the cluster still has, and behind its compaction an archive's."""
 
 import asyncio
-from collections.abc import AsyncGenerator, Callable, Mapping
+from collections.abc import AsyncGenerator, Callable, Collection
 from contextlib import aclosing
 from dataclasses import dataclass
 from functools import partial
@@ -11,8 +11,16 @@ from typing import TYPE_CHECKING
 from kvorum.client import Client
 from kvorum.errors import CompactedError
 from kvorum.ops.errors import ProgressCallback
-from kvorum.ops.keys.pager import PAGE_KEYS, Range
-from kvorum.ops.keys.reader import FIRST_REVISION, changes, oldest_revision, read, read_keys
+from kvorum.ops.keys.pager import PAGE_KEYS, Range, is_in_range
+from kvorum.ops.keys.reader import (
+    FIRST_REVISION,
+    KeyAt,
+    changes,
+    compare_reads,
+    oldest_revision,
+    read,
+    read_at,
+)
 from kvorum.ops.keys.replay_cost import warn_of_replay
 from kvorum.proto.kv_pb2 import Event, KeyValue
 from kvorum.threads import start_call
@@ -94,31 +102,67 @@ class History:
                 yield kv
 
     async def values_at(
-        self, revisions: Mapping[bytes, int], *, may_lack: bool = False
+        self, wanted: Collection[KeyAt], *, may_lack: bool = False
     ) -> AsyncGenerator[KeyValue]:
         """Yield keys in any order, each at its own revision, if it existed then.
 
         With `may_lack`, a key whose revision is not in the history is left out too.
         """
-        if not revisions:
-            return
-        stored = dict(revisions)
-        if not self.is_foreign:
-            oldest = await oldest_revision(self.client, (min(revisions), b""))
-            live = sorted(key for key, revision in revisions.items() if revision >= oldest)
+        if wanted and not self.is_foreign:
+            oldest = await oldest_revision(self.client, (min(wanted)[0], b""))
+            live = sorted(one for one in wanted if one[1] >= oldest)
+            wanted = [one for one in wanted if one[1] < oldest]
             for some in batched(live, PAGE_KEYS, strict=False):
-                found = await read_keys(self.client, {key: stored.pop(key) for key in some})
-                for kv in filter(None, found.values()):
+                for kv in filter(None, (await read_at(self.client, some)).values()):
                     yield kv
         if (archive := self.archive) is None:
-            if stored and not may_lack:
+            if wanted and not may_lack:
                 raise CompactedError
             return
         if may_lack:
-            covered: set[int] = await in_thread(set, filter(archive.covers, set(stored.values())))
-            stored = {key: revision for key, revision in stored.items() if revision in covered}
-        for kv in await in_thread(archive.values_at, stored):
+            covered: set[int] = await in_thread(set, filter(archive.covers, {r for _, r in wanted}))
+            wanted = [one for one in wanted if one[1] in covered]
+        for kv in await in_thread(archive.values_at, wanted):
             yield kv
+
+    async def time_of(self, revision: int) -> int:
+        """Return when a revision was stored, in Unix ms; 0 if that is unknown."""
+        return await in_thread(self.archive.time_of, revision) if self.archive else 0
+
+    async def deletions(
+        self, keys: Range, since: int, until: int = 0
+    ) -> AsyncGenerator[KeyAt | Gap]:
+        """Yield the deletions in the revisions `(since, until]`, newest first.
+
+        A gap is followed by the keys that it has lost, as if its first revision had deleted them.
+        """
+        at = until or await self.newest(keys)
+        if not self.is_foreign:
+            now, at = at, min(at, max(since, await oldest_revision(self.client, keys)))
+            if at < now:
+                await warn_of_replay(self.client, keys, self.warn, at)
+            events = changes(self.client, keys, at, now)
+            found = [(e.kv.key, e.kv.mod_revision) async for e in events if e.type == Event.DELETE]
+            for deletion in reversed(found):
+                yield deletion
+        elif not until:  # the cluster may lack any key of another history
+            async for kv in self.read(keys, at):
+                yield kv.key, at + 1
+        older: list[KeyAt | Gap] = [Gap(0, at)] if at > max(since, FIRST_REVISION) else []
+        if self.archive:
+            older = await in_thread(_find_deletions, self.archive, keys, since, at)
+        for one in older:
+            if not (isinstance(one, Gap) and one.is_one_step):
+                yield one
+            if isinstance(one, Gap) and one.low:
+                async for deletion in self.lost_in(keys, one):
+                    yield deletion
+
+    async def lost_in(self, keys: Range, gap: Gap) -> AsyncGenerator[KeyAt]:
+        """Yield the deletions that the states on both sides show. This needs no replay."""
+        async for change in compare_reads(self.read(keys, gap.low), self.read(keys, gap.high)):
+            if change.before and (not change.after or change.after.create_revision > gap.low):
+                yield change.key, gap.low + 1
 
     async def versions(
         self, key: bytes, until: int, since: int = 0
@@ -169,6 +213,14 @@ class History:
             at = kv.mod_revision - 1
 
 
+def _find_deletions(archive: Archive, keys: Range, since: int, until: int) -> list[KeyAt | Gap]:
+    return [
+        one if isinstance(one, Gap) else (one[1], one[0])
+        for one in archive.changes(since, until)
+        if isinstance(one, Gap) or (not one[2] and is_in_range(one[1], keys))
+    ]
+
+
 def _find_version(
     archive: Archive, key: bytes, since: int, at: int, is_absent: bool
 ) -> KeyValue | Gap | None:
@@ -176,7 +228,7 @@ def _find_version(
     if not is_absent:
         if not archive.covers(at):
             return Gap(archive.nearest_before(at), at)
-        for kv in archive.values_at({key: at}):
+        for kv in archive.values_at([(key, at)]):
             return kv
     for change in archive.changes(since, at):
         if not isinstance(change, Gap):
@@ -184,6 +236,6 @@ def _find_version(
                 return KeyValue(key=key, mod_revision=change[0])
         elif not change.is_one_step:
             return change
-        elif archive.values_at({key: change.low}):
+        elif archive.values_at([(key, change.low)]):
             return KeyValue(key=key, mod_revision=change.high)
     return Gap(0, min(since, at)) if since > FIRST_REVISION else None

@@ -7,6 +7,7 @@ import base64
 import copy
 import re
 from collections.abc import Iterator
+from contextvars import ContextVar
 from dataclasses import dataclass
 from typing import Any, Final
 
@@ -20,8 +21,13 @@ from kvorum.ops.keys.kubernetes_schema import (
     to_json,
 )
 from kvorum.ops.output import pluralize
+from kvorum.proto.kv_pb2 import KeyValue
 
 ENCRYPTED: Final = b"k8s:enc:"
+CBOR: Final = b"\xd9\xd9\xf7"
+NAMESPACES: Final = b"namespaces/"
+DEFINITIONS: Final = b"apiextensions.k8s.io/customresourcedefinitions/"
+SERVICES: Final = b"services/specs/"
 LAST_APPLIED: Final = "kubectl.kubernetes.io/last-applied-configuration"
 DEPTH_MAX: Final = 100
 """The deepest nesting of an object: the functions here are recursive."""
@@ -50,6 +56,12 @@ _NOT_SERVED: Final = ("apiextensions.k8s.io/v1beta1", "apiregistration.k8s.io/v1
 _JOB_UID_LABELS: Final = ("controller-uid", "batch.kubernetes.io/controller-uid")
 _SHOWN_OF_SECRET: Final = ("apiVersion", "kind", "metadata", "type", "immutable")
 _SECRET_KIND: Final = re.compile(rb'"kind"\s*:\s*"Secret"')
+_BUILT_IN_GROUPS: Final = (b".apiextensions.k8s.io", b".apiregistration.k8s.io")
+
+known_roots: ContextVar[tuple[bytes, ...]] = ContextVar(
+    "known_roots", default=(b"/kubernetes.io/", b"/registry/")
+)
+"""The API servers' prefixes, the longest first. `learn_roots` adds those of a task's cluster."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -67,7 +79,7 @@ class Hidden:
 
 def root_of(key: bytes) -> bytes:
     """Return the API server's `--etcd-prefix`, with a trailing slash."""
-    return key[: key.find(b"/", 1) + 1]
+    return next(filter(key.startswith, known_roots.get()), key[: key.find(b"/", 1) + 1])
 
 
 def object_prefix(key: bytes, depth: int) -> bytes:
@@ -79,7 +91,7 @@ def object_prefix(key: bytes, depth: int) -> bytes:
         key: the key, including the API server's prefix.
         depth: 1 for the resource only; 0 to include the object's name.
     """
-    _, _, path = key.removeprefix(b"/").partition(b"/")
+    path = key.removeprefix(root_of(key))
     for begin, name in _RENAMED.items():
         if path.startswith(begin):
             path = name + path.removeprefix(begin)
@@ -94,37 +106,81 @@ def object_prefix(key: bytes, depth: int) -> bytes:
     return b"".join(b"%b/" % part for part in parts[:-1][:depth])
 
 
+def split_key(key: bytes) -> tuple[bytes, bytes, bytes]:
+    """Return an object's resource, namespace and name."""
+    resource, *names = object_prefix(key, 0).split(b"/", 2)
+    return resource, b"".join(names[:-1]), b"".join(names[-1:])
+
+
+def may_be_parent(key: bytes) -> bool:
+    """Return whether it is a Namespace or a definition, whose deletion deletes its contents."""
+    return key.startswith((NAMESPACES, DEFINITIONS), len(root_of(key)))
+
+
+def parent_keys(key: bytes) -> list[bytes]:
+    """Return the keys of an object's namespace and CRD. This works for encrypted objects too."""
+    resource, namespace, _ = split_key(key)
+    parents = [NAMESPACES + namespace] if namespace else []
+    if b"." in resource and not resource.endswith(_BUILT_IN_GROUPS):
+        parents.append(DEFINITIONS + resource)
+    return [root_of(key) + parent for parent in parents]
+
+
+def may_be_owner(key: bytes, owner: dict[str, Any], dependent: bytes) -> bool:
+    """Return whether a reference may mean a key whose UID cannot be read."""
+    resource, namespace, name = (part.decode(errors="replace") for part in split_key(key))
+    is_kind = resource.startswith(str(owner.get("kind")).lower().removesuffix("y"))
+    is_near = namespace.encode() in {b"", split_key(dependent)[1]}
+    return is_kind and is_near and name == owner.get("name")
+
+
 # Values.
+
+
+def is_object(kv: KeyValue) -> bool:
+    """Return whether an API server has stored this value. Applications store manifests too."""
+    if kv.value.startswith((MAGIC, ENCRYPTED)):
+        return True
+    is_placed = kv.key.startswith(known_roots.get())
+    return is_placed and (kv.value.startswith(CBOR) or parse_object(kv.value) is not None)
+
+
+def is_secret(kv: KeyValue) -> bool:
+    """Return whether to hide a value: it is a Secret, may be a damaged one, or lies among them."""
+    value = kv.value
+    if not value or value.startswith(ENCRYPTED):
+        return False
+    places = tuple(root + b"secrets/" for root in known_roots.get())
+    if kv.key.startswith(places) or b"/registry/secrets/" in kv.key:
+        return True
+    if b"Secret" not in value:
+        return False
+    if (document := _parse(value)) is not None:
+        return _is_manifest(document) and document["kind"] == "Secret"
+    return value.startswith(MAGIC) or (value.startswith(b"{") and bool(_SECRET_KIND.search(value)))
 
 
 def parse_object(value: bytes) -> dict[str, Any] | None:
     """Return the object in a value, secrets included; None if it is encrypted or not an object."""
     document = _parse(value)
-    is_object = document and "kind" in document and isinstance(document.get("metadata"), dict)
-    return document if is_object else None
+    return document if document and _is_manifest(document) else None
 
 
-def is_secret(value: bytes) -> bool:
-    """Return whether a value is a Secret, or is an unreadable object that may be one."""
-    if b"Secret" not in value:
-        return False
-    document = _parse(value)
-    if document is not None:
-        return document.get("kind") == "Secret"
-    return value.startswith(MAGIC) or (value.startswith(b"{") and bool(_SECRET_KIND.search(value)))
+def _is_manifest(document: dict[str, Any]) -> bool:
+    return document.keys() >= {"apiVersion", "kind"} and isinstance(document.get("metadata"), dict)
 
 
-def decode(value: bytes, key: bytes = b"") -> dict[str, Any]:
-    """Decode a value for display, with secrets in `Hidden`. Without a kind, `key` decides that."""
-    may_be_secret = b"/secrets/" in key
+def decode(kv: KeyValue) -> dict[str, Any]:
+    """Decode a value for display, with secrets in `Hidden`."""
+    value, is_hidden = kv.value, is_secret(kv)
     if (document := _parse(value)) is not None:
-        return _without_secrets(_bytes_as_text(document), "Secret" if may_be_secret else "")
+        return _for_display(_bytes_as_text(document), is_hidden)
     if value.startswith(ENCRYPTED):
         provider, version, key = (value.split(b":", 5) + [b""] * 3)[2:5]
         return {"encrypted": b" ".join((provider, version, key)).decode(errors="replace")}
     if value.startswith((MAGIC, b"{")):
         return {"unreadable": pluralize(len(value), "byte")}
-    return {"value": Hidden(_bytes_as_text(value)) if may_be_secret else _bytes_as_text(value)}
+    return {"value": Hidden(_bytes_as_text(value)) if is_hidden else _bytes_as_text(value)}
 
 
 def _parse(value: bytes) -> dict[str, Any] | None:
@@ -145,16 +201,17 @@ def _is_too_deep(value: Any, depth: int) -> bool:
     return depth == 0 or any(_is_too_deep(child, depth - 1) for child in children)
 
 
-def _without_secrets(document: dict[str, Any], default_kind: str) -> dict[str, Any]:
+def _for_display(document: dict[str, Any], is_hidden: bool) -> dict[str, Any]:
     """Hide a Secret's data, unknown fields and annotations, where tools keep copies of the data."""
-    metadata = document.get("metadata")
+    metadata: Any = document.get("metadata")
     for entry in mappings(field_at(metadata, "managedFields")):
         entry.pop("fieldsV1", None)  # long and unreadable
-    if document.get("kind", default_kind) != "Secret":
+    if not is_hidden:
         return document
-    for name in document.keys() - _SHOWN_OF_SECRET:
+    is_known = _is_manifest(document) and document["kind"] == "Secret"
+    for name in document.keys() - (_SHOWN_OF_SECRET if is_known else ()):
         document[name] = _hide_values(document[name])
-    if isinstance(metadata, dict):
+    if is_known:
         for name in [one for one in metadata if str(one) in {"annotations", UNKNOWN}]:
             metadata[name] = _hide_values(metadata[name])
     return document
@@ -205,6 +262,22 @@ def is_controlled_pod(document: dict[str, Any] | None) -> bool:
 
 def is_terminating(document: dict[str, Any] | None) -> bool:
     return bool(document and document["metadata"].get("deletionTimestamp"))
+
+
+def finished_at(job: dict[str, Any] | None) -> str | None:
+    """Return the time at which a Job has ended; None if it has not."""
+    for condition in mappings(field_at(job, "status", "conditions")):
+        if condition.get("type") in ("Complete", "Failed") and condition.get("status") == "True":
+            return str(condition.get("lastTransitionTime"))
+    return None
+
+
+def is_same_object(old: KeyValue, new: KeyValue) -> bool:
+    """Compare by UID if it can be read, because an undelete changes `create_revision`."""
+    uids = [uid_of(parse_object(kv.value)) for kv in (old, new)]
+    if all(uids):
+        return uids[0] == uids[1]
+    return old.value == new.value or old.create_revision == new.create_revision
 
 
 def remove_deletion_mark(document: dict[str, Any]) -> None:

@@ -1,21 +1,25 @@
-"""Refuses to restore a value that the API server may be unable to decrypt.
+"""Refuses to restore a value that the API server may be unable to read.
 
 One such Secret fails every list of Secrets, cannot be deleted through the API, and keeps the API
 server from becoming ready after its next start. Only its configuration tells which keys it has,
-for each resource. A live value of that resource is the evidence that etcd holds.
+and a name may be given to a new key. So each value needs a witness: a live value of its resource
+with the same header, which was stored at the same time. Both were readable then, and one still is.
 
 Source: docs/facts/kubernetes.md, "Values".
 """
 
-from collections.abc import AsyncIterable
-from contextlib import aclosing
+from collections import defaultdict
+from collections.abc import Iterable
+from contextlib import aclosing, suppress
 from typing import Final
 
-from kvorum.client import Client
+from google.protobuf.message import DecodeError
+
 from kvorum.golang.quote import quote
 from kvorum.ops.checks import Checks
-from kvorum.ops.keys.batches import Planned
+from kvorum.ops.keys.history_reader import History
 from kvorum.ops.keys.kubernetes import ENCRYPTED, object_prefix
+from kvorum.ops.keys.kubernetes_schema import last_fields
 from kvorum.ops.keys.reader import read
 from kvorum.proto.kv_pb2 import KeyValue
 from kvorum.proto.ranges import prefix_range
@@ -25,35 +29,62 @@ _HEADER_FIELDS: Final = 5
 """`k8s:enc:PROVIDER:VERSION:NAME:`"""
 
 
-def is_encrypted(kv: KeyValue) -> bool:
-    return kv.value.startswith(ENCRYPTED)
+def _header_of(value: bytes) -> bytes:
+    """Return what names a value's key; nothing for a plain value."""
+    if not value.startswith(ENCRYPTED):
+        return b""
+    *fields, data = value.split(b":", _HEADER_FIELDS)
+    key_id = b""
+    if fields[2:4] == [b"kms", b"v2"]:  # its name is the plugin's, which no rotation changes
+        with suppress(DecodeError, TypeError):
+            key_id += last_fields(data).get(2, b"")
+    return b":".join([*fields, key_id])
 
 
-async def require_live_encryption(
-    client: Client, planned: AsyncIterable[Planned], checks: Checks
+async def require_witnesses(
+    history: History, values: Iterable[KeyValue], point: int, checks: Checks
 ) -> None:
-    """Raise RefusedError unless a live value has the provider and key name of each planned one."""
-    examples: dict[tuple[bytes, bytes], bytes] = {}
-    async for change, skip in planned:
-        kv = change.after
-        if kv and not skip and is_encrypted(kv) and (path := object_prefix(kv.key, 0)):
-            header = b":".join(kv.value.split(b":", _HEADER_FIELDS)[:_HEADER_FIELDS]) + b":"
-            resource = kv.key.removesuffix(path.partition(b"/")[2])
-            examples.setdefault((resource, header), kv.key)
-    for (resource, header), key in examples.items():
-        if not await _has_value(client, resource, header):
-            checks.refuse(
-                ENCRYPTION_CHECK,
-                f"{quote(key)} is encrypted with {quote(header)}, and no live value under"
-                f" {quote(resource)} is. A value that the API server cannot decrypt stops it",
-                "add that key to the EncryptionConfiguration of every API server",
-                "Once all have it",
-            )
+    """Raise RefusedError for a value without a witness. None of them had ended at `point`."""
+    groups: dict[tuple[bytes, bytes], list[KeyValue]] = defaultdict(list)
+    for kv in values:
+        if path := object_prefix(kv.key, 0):
+            groups[kv.key.removesuffix(path.partition(b"/")[2]), _header_of(kv.value)].append(kv)
+    for (resource, header), kvs in groups.items():
+        if not (key := await _find_unwitnessed(history, resource, header, kvs, point)):
+            continue
+        what = f"encrypted with {quote(header)}" if header else "not encrypted"
+        checks.refuse(
+            ENCRYPTION_CHECK,
+            f"{quote(key)} is {what}, and no live value under {quote(resource)} shows that the API"
+            " server can still read it. A value that it cannot read stops it",
+            f"add {'that very key' if header else 'the provider `identity`'} to the"
+            " EncryptionConfiguration of every API server"
+            + (", or keep it enabled in the KMS" if header.startswith(ENCRYPTED + b"kms") else ""),
+            "Once all have it",
+        )
 
 
-async def _has_value(client: Client, resource: bytes, header: bytes) -> bool:
-    async with aclosing(read(client, prefix_range(resource))) as kvs:
-        async for kv in kvs:
-            if kv.value.startswith(header):
-                return True
-    return False
+async def _find_unwitnessed(
+    history: History, resource: bytes, header: bytes, kvs: list[KeyValue], point: int
+) -> bytes:
+    witnesses: dict[bytes, KeyValue] = {}
+    is_empty = True
+    async with aclosing(read(history.client, prefix_range(resource))) as stored:
+        async for live in stored:
+            is_empty = False
+            if _header_of(live.value) == header:
+                if not header or (live.mod_revision <= point and not history.is_foreign):
+                    return b""
+                witnesses[live.key] = live
+    revisions = [kv.mod_revision for kv in witnesses.values()]
+    if history.is_foreign:  # only the same bytes show when a witness was in that history
+        copies = history.values_at([(key, history.named_revision) for key in witnesses])
+        revisions = [kv.mod_revision async for kv in copies if kv.value == witnesses[kv.key].value]
+    if not revisions:
+        return b"" if is_empty and not header else kvs[0].key
+    oldest = min(revisions)
+    older = {kv.key: kv.mod_revision for kv in kvs if max(kv.mod_revision, point) < oldest}
+    async for kv in history.values_at([(key, oldest) for key in older], may_lack=True):
+        if kv.mod_revision == older[kv.key]:
+            del older[kv.key]
+    return min(older, default=b"")

@@ -21,11 +21,11 @@ from kvorum.golang.quote import quote
 from kvorum.ops.errors import RefusedError
 from kvorum.ops.keys.history_reader import History
 from kvorum.ops.keys.kubernetes import (
-    ENCRYPTED,
     has_unknown_fields,
     is_terminating,
-    object_prefix,
+    may_be_owner,
     owners_of,
+    parent_keys,
     parse_object,
     remove_deletion_mark,
     root_of,
@@ -36,9 +36,7 @@ from kvorum.ops.keys.reader import Difference, read
 from kvorum.proto.kv_pb2 import KeyValue
 from kvorum.proto.ranges import prefix_range
 
-NAMESPACES: Final = b"namespaces/"
-DEFINITIONS: Final = b"apiextensions.k8s.io/customresourcedefinitions/"
-_BUILT_IN_GROUPS: Final = (b".apiextensions.k8s.io", b".apiregistration.k8s.io")
+OBJECTS_CHECK: Final = "objects"
 
 
 async def adjust_for_kubernetes(
@@ -54,24 +52,10 @@ async def adjust_for_kubernetes(
     restore = _Restore(history, changes, revision)
     await restore.choose_live_values(restore.values())
     for restored in restore.values():
-        for parent in _parent_keys(restored.key):
+        for parent in parent_keys(restored.key):
             await restore.require_parent(parent, restored.key)
     await restore.drop_missing_owners()
     return restore.result()
-
-
-def may_be_parent(key: bytes) -> bool:
-    """Return whether a restore of other objects may need this one."""
-    return key.startswith((NAMESPACES, DEFINITIONS), key.find(b"/", 1) + 1)
-
-
-def _parent_keys(key: bytes) -> list[bytes]:
-    """Return the keys of an object's namespace and CRD. This works for encrypted objects too."""
-    resource, *names = object_prefix(key, 0).split(b"/")
-    parents = [NAMESPACES + names[0]] if len(names) == 2 else []
-    if b"." in resource and not resource.endswith(_BUILT_IN_GROUPS):
-        parents.append(DEFINITIONS + resource)
-    return [root_of(key) + parent for parent in parents]
 
 
 def _with_value(old: KeyValue, value: bytes) -> KeyValue:
@@ -106,12 +90,12 @@ class _Restore:
 
     async def choose_live_values(self, values: Iterable[KeyValue]) -> None:
         """Restore the value from before each deletion began, or else remove the mark."""
-        marked = {kv.key: kv for kv in values if is_terminating(self._parse(kv))}
+        marked = {kv.key: kv for kv in values if is_terminating(parse_object(kv.value))}
         earlier = list(marked.values())
-        while revisions := {kv.key: kv.mod_revision - 1 for kv in earlier}:
+        while revisions := [(kv.key, kv.mod_revision - 1) for kv in earlier]:
             earlier = []
             async for version in self._history.values_at(revisions, may_lack=True):
-                if is_terminating(self._parse(version)):
+                if is_terminating(parse_object(version.value)):
                     earlier.append(version)
                 else:
                     self._set(_with_value(marked.pop(version.key), version.value))
@@ -132,12 +116,10 @@ class _Restore:
         needs = f"{quote(child)} needs {quote(parent)}"
         current = await self._after_plan(parent)
         if current is not None:
-            if is_terminating(self._parse(current)):
+            if is_terminating(parse_object(current.value)):
                 instead = "wait until it is gone, and run the command again"
                 raise RefusedError(f"{needs}, which is being deleted", instead)
             return
-        if parent in self._changes:
-            raise RefusedError(f"{needs}, which the rollback deletes", "choose another revision")
         if last := await self._last_value(parent):
             self._changes[parent] = Difference(parent, None, last)
             self._note(parent, f"it is restored too, because {quote(child)} needs it")
@@ -174,7 +156,7 @@ class _Restore:
         for restored, document in dependents:
             kept = []
             for owner in owners_of(document):
-                if await self._has_owner(owner, keys_by_name[str(owner.get("name"))]):
+                if await self._has_owner(restored.key, owner, keys_by_name[str(owner.get("name"))]):
                     kept.append(owner)
                 else:
                     name = f"{owner.get('kind')} {owner.get('name')}"
@@ -205,19 +187,17 @@ class _Restore:
                 consider(stored.key)
         return keys
 
-    async def _has_owner(self, owner: dict[str, Any], candidates: set[bytes]) -> bool:
+    async def _has_owner(
+        self, dependent: bytes, owner: dict[str, Any], candidates: set[bytes]
+    ) -> bool:
         for key in sorted(candidates):
             candidate = await self._after_plan(key)
             if candidate is None:
                 continue
             document = parse_object(candidate.value)
-            if document is None:
-                # Its UID cannot be read, so its resource has to do.
-                resource = object_prefix(key, 1).decode(errors="replace")
-                if resource.startswith(str(owner.get("kind")).lower().removesuffix("y")):
-                    self._parse(candidate)
-                    return True
-            elif document["metadata"].get("uid") == owner.get("uid"):
+            if document is None and may_be_owner(key, owner, dependent):
+                return True
+            if document and document["metadata"].get("uid") == owner.get("uid"):
                 return not is_terminating(document)
         return False
 
@@ -227,21 +207,13 @@ class _Restore:
         stored = (await self._client.kv.get(key, revision=self._revision)).kvs
         return stored[0] if stored else None
 
-    def _parse(self, stored: KeyValue) -> dict[str, Any] | None:
-        """Return an object that the restore relies on, or warn that it cannot be checked."""
-        if (document := parse_object(stored.value)) is None:
-            is_encrypted = stored.value.startswith(ENCRYPTED)
-            cause = "it is encrypted" if is_encrypted else "Kvorum cannot decode it"
-            self._note(stored.key, f"{cause}, so it may be terminating or lack its owner")
-        return document
-
     def _rewrite(self, restored: KeyValue, document: dict[str, Any]) -> None:
         """Store an edited object as JSON, which the API server reads for every kind."""
         if has_unknown_fields(document):
             raise RefusedError(
                 f"{quote(restored.key)} is terminating or lacks its owner, and it cannot be "
                 "edited: it has fields that this release of Kvorum does not know",
-                "upgrade Kvorum, or omit --kubernetes to restore the value as it was",
+                f"upgrade Kvorum, or add --skip-check={OBJECTS_CHECK} to restore it as it was",
             )
         self._set(_with_value(restored, to_json(document)))
 

@@ -44,8 +44,8 @@ def decode_object(value: bytes) -> dict[str, Any]:
         ValueError: it is malformed.
     """
     try:
-        envelope = _last(value.removeprefix(MAGIC))
-        type_meta = _last(envelope.get(1, b""))
+        envelope = last_fields(value.removeprefix(MAGIC))
+        type_meta = last_fields(envelope.get(1, b""))
         version, kind = (_value("string", type_meta.get(number, b"")) for number in (1, 2))
         name = _schema()["kinds"].get(f"{version} {kind}")
         fields = _schema()["types"][name] if name else _ONLY_METADATA
@@ -69,7 +69,7 @@ def _wire_fields(data: bytes) -> list[tuple[int, Any]]:
     return [(field.field_number, field.data) for field in fields]
 
 
-def _last(data: bytes) -> dict[int, Any]:
+def last_fields(data: bytes) -> dict[int, Any]:
     return dict(_wire_fields(data))
 
 
@@ -84,7 +84,7 @@ def _message(fields: dict[str, str], data: bytes) -> Any:
         if kind.startswith("[]"):
             document.setdefault(name, []).append(_value(kind[2:], raw))
         elif kind.startswith("{}"):
-            entry = _last(raw)
+            entry = last_fields(raw)
             key = _value("string", entry.get(1, b""))
             document.setdefault(name, {})[key] = _value(kind[2:], entry.get(2, b""))
         elif name == "=":
@@ -110,7 +110,7 @@ def _value(kind: str, raw: Any) -> Any:
     if kind == "bytes":
         return raw
     if kind in SPECIAL_TYPES:
-        return SPECIAL_TYPES[kind](_last(raw)) if raw else None
+        return SPECIAL_TYPES[kind](last_fields(raw)) if raw else None
     return _message(_schema()["types"][kind], raw)
 
 

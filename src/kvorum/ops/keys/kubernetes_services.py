@@ -11,13 +11,19 @@ from collections.abc import Iterable, Sequence
 from typing import Any, Final
 
 from kvorum.client import Client, compare_mod, op_put
-from kvorum.ops.keys.kubernetes import field_at, manifest_of, mappings, parse_object, root_of
+from kvorum.ops.keys.kubernetes import (
+    SERVICES,
+    field_at,
+    manifest_of,
+    mappings,
+    parse_object,
+    root_of,
+)
 from kvorum.ops.keys.kubernetes_schema import to_json
 from kvorum.ops.keys.reader import Difference, read
 from kvorum.proto.kv_pb2 import KeyValue
 from kvorum.proto.ranges import prefix_range
 
-SERVICES: Final = b"services/specs/"
 NODE_PORTS: Final = b"ranges/servicenodeports"
 _HEADLESS: Final = "None"
 

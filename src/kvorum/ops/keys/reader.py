@@ -1,11 +1,12 @@
 """Streaming reads of the MVCC history: paginated ranges, events between revisions, and diffs."""
 
 import asyncio
-from collections.abc import AsyncGenerator, Mapping
+from collections.abc import AsyncGenerator, Iterable, Sequence
 from contextlib import suppress
 from contextvars import ContextVar
 from dataclasses import dataclass
 from functools import partial
+from itertools import batched
 from time import monotonic
 
 from kvorum.client import Client
@@ -20,7 +21,7 @@ from kvorum.errors import (
 from kvorum.ops.cluster_status import fetch_cluster_status
 from kvorum.ops.errors import OperationError, ProgressCallback, RefusedError
 from kvorum.ops.implementation import STOCK, implementation_of
-from kvorum.ops.keys.pager import Pager, Range, Shape, is_in_range
+from kvorum.ops.keys.pager import PAGE_KEYS, Pager, Range, Shape, is_in_range
 from kvorum.proto.kv_pb2 import Event, KeyValue
 from kvorum.proto.ranges import EVERYTHING_AFTER
 from kvorum.proto.rpc_pb2 import RangeRequest, RequestOp
@@ -37,6 +38,9 @@ SILENCE_S_MAX = 60.0
 """The timeout for a watch that delivers nothing."""
 FIRST_REVISION = 1
 """The revision of a store that has never been written to."""
+
+KeyAt = tuple[bytes, int]
+"""A key and a revision."""
 
 read_progress: ContextVar[ProgressCallback | None] = ContextVar("read_progress", default=None)
 """Where long reads report. A command sets it once, for the reads at any depth of its work."""
@@ -66,22 +70,29 @@ async def read(
             yield kv
 
 
-async def read_keys(client: Client, revisions: Mapping[bytes, int]) -> dict[bytes, KeyValue | None]:
+async def read_current(client: Client, keys: Iterable[bytes]) -> dict[bytes, KeyValue]:
+    """Return those of any number of keys that exist, and that this user may read."""
+    found: dict[bytes, KeyValue] = {}
+    for some in batched(keys, PAGE_KEYS, strict=False):
+        kvs = await read_at(client, [(key, 0) for key in some])
+        found |= {kv.key: kv for kv in kvs.values() if kv}
+    return found
+
+
+async def read_at(client: Client, wanted: Sequence[KeyAt]) -> dict[KeyAt, KeyValue | None]:
     """Return some keys, each at its own revision, without those that this user may not read."""
-    gets = (RangeRequest(key=key, revision=revision) for key, revision in revisions.items())
+    gets = (RangeRequest(key=key, revision=revision) for key, revision in wanted)
     try:
         txn = await client.kv.txn().then(*(RequestOp(request_range=get) for get in gets)).commit()
     except WireError as error:
-        is_denied, middle = isinstance(error, PermissionDeniedError), len(revisions) // 2
+        is_denied, middle = isinstance(error, PermissionDeniedError), len(wanted) // 2
         if is_denied and not middle:
             return {}
         if not (is_denied or (is_too_large(error) and middle)):
             raise
-        items = list(revisions.items())
-        first = await read_keys(client, dict(items[:middle]))
-        return first | await read_keys(client, dict(items[middle:]))
+        return await read_at(client, wanted[:middle]) | await read_at(client, wanted[middle:])
     found = (next(iter(response.response_range.kvs), None) for response in txn.responses)
-    return dict(zip(revisions, found, strict=True))
+    return dict(zip(wanted, found, strict=True))
 
 
 def is_too_large(error: WireError) -> bool:

@@ -2,17 +2,17 @@
 
 The changes are planned first. One transaction then applies all of them, or none if any of the keys
 was written meanwhile. It creates a new revision like any other, so it can be rolled back too.
+Kubernetes objects are only planned here: each needs a revision of its own.
 """
 
-from collections.abc import Sequence
-from contextlib import aclosing
+from collections.abc import AsyncGenerator, AsyncIterator, Sequence
+from contextlib import aclosing, asynccontextmanager
 from dataclasses import dataclass
 
 from kvorum.client import Client, compare_mod
 from kvorum.errors import (
     CompactedError,
     ConfigError,
-    FutureRevisionError,
     PermissionDeniedError,
     WireError,
 )
@@ -31,8 +31,18 @@ from kvorum.ops.keys.batches import (
     without_its_lease,
 )
 from kvorum.ops.keys.history_reader import History
+from kvorum.ops.keys.kubernetes import is_object
+from kvorum.ops.keys.kubernetes_roots import learn_roots_of
 from kvorum.ops.keys.pager import Range, is_in_range
-from kvorum.ops.keys.reader import Difference, compare_reads, is_too_large, oldest_revision, read
+from kvorum.ops.keys.reader import (
+    Difference,
+    compare_reads,
+    is_too_large,
+    oldest_revision,
+    read,
+    read_versions,
+)
+from kvorum.proto.kv_pb2 import KeyValue
 from kvorum.proto.rpc_pb2 import Compare, RequestOp, TxnRequest
 from kvorum.proto.versions import Version
 
@@ -52,6 +62,8 @@ class Plan:
     """From the current values to the restored ones."""
     skipped: tuple[Difference, ...] = ()
     """Keys that are skipped because their lease has expired; restored, they would never expire."""
+    objects: tuple[Difference, ...] = ()
+    """The changes of Kubernetes objects, which are not part of the transaction."""
 
 
 async def plan_rollback(
@@ -78,17 +90,21 @@ async def plan_rollback(
     """
     client, leases = history.client, Leases(history.client, without_lease)
     changes: list[Difference] = []
-    skipped, size_bytes = [], 0
-    try:
+    skipped, objects, size_bytes = [], [], 0
+    async with explaining_revisions(history, keys, to_revision, from_revision):
         # Any write after `now` fails the plan, so the archive's files are read before that.
         for revision in filter(None, (to_revision, from_revision) if history.archive else ()):
             async with aclosing(history.read(keys, revision)) as kvs:
                 await anext(kvs, None)
         now, count = await _revision_and_count(client, keys)
-        newer = history.read(keys, from_revision) if from_revision else read(client, keys, now)
-        async for found in compare_reads(newer, history.read(keys, to_revision)):
-            rebased = await _as_of(client, found, now, from_revision) if from_revision else found
-            change, skip = await leases.check(rebased)
+        async for found in find_changes(history, keys, to_revision, from_revision, now):
+            kv = found.after or found.before
+            assert kv is not None
+            await learn_roots_of(client, kv)
+            if is_object(kv):
+                objects.append(found)
+                continue
+            change, skip = await leases.check(found)
             if skip:
                 skipped.append(change)
                 continue
@@ -98,26 +114,61 @@ async def plan_rollback(
                 raise _too_large_error(f"more than {CHANGES_MAX} keys would change")
             if size_bytes > CHANGES_BYTES_MAX and len(changes) > 1:  # one fitted before
                 raise _too_large_error(f"more than {CHANGES_BYTES_MAX} bytes would be written")
+    return Plan(keys, now, count, tuple(changes), tuple(skipped), tuple(objects))
+
+
+@asynccontextmanager
+async def explaining_revisions(
+    history: History, keys: Range, first: int, last: int
+) -> AsyncIterator[None]:
+    """Raise RefusedError if `first` is compacted, and ConfigError if one is in the future."""
+    if not history.is_foreign and max(first, last) > (now := await history.newest(keys)):
+        raise ConfigError(f"there is no revision {max(first, last)} yet; the current one is {now}")
+    try:
+        yield
     except CompactedError:
-        raise await compacted_error(client, keys, f"revision {to_revision}") from None
-    except FutureRevisionError:
-        future, now = max(to_revision, from_revision), await history.newest(keys)
-        raise ConfigError(f"there is no revision {future} yet; the current one is {now}") from None
-    return Plan(keys, now, count, tuple(changes), tuple(skipped))
+        what = f"revision {first}" if first else "these keys"
+        raise await compacted_error(history.client, keys, what) from None
 
 
-async def _as_of(client: Client, change: Difference, now: int, since: int) -> Difference:
-    """Rebase a change on the key's current state, which must be unchanged since `since`."""
-    current = (await client.kv.get(change.key, revision=now)).kvs
-    expected = [] if change.before is None else [(change.before.value, change.before.lease)]
-    if [(kv.value, kv.lease) for kv in current] != expected:
-        raise RefusedError(
-            f"{quote(change.key)} has changed since revision {since}",
-            f"if revision {since} deleted keys, "
-            f"`kvorum keys undelete PREFIX --prefix --revision={since}` "
-            "restores those that are still missing, and keeps newer values",
-        )
-    return Difference(change.key, current[0] if current else None, change.after)
+async def find_changes(
+    history: History, keys: Range, to_revision: int, since: int, now: int, *, deletes: bool = True
+) -> AsyncGenerator[Difference]:
+    """Yield the changes to the revision `now` that undo those up to `since`, or if it is 0, all."""
+    client = history.client
+    newer = history.read(keys, since) if since else read(client, keys, now)
+    async for change in compare_reads(newer, history.read(keys, to_revision)):
+        if not (deletes or change.after):
+            continue
+        if not since:
+            yield change
+            continue
+        current = next(iter((await client.kv.get(change.key, revision=now)).kvs), None)
+        if _content(current) == _content(change.before):
+            yield Difference(change.key, current, change.after)
+        elif not await _is_undone(client, change, current, since):
+            raise RefusedError(
+                f"{quote(change.key)} has changed since revision {since}",
+                f"if revision {since} deleted keys, "
+                f"`kvorum keys undelete PREFIX --prefix --revision={since}` "
+                "restores those that are still missing, and keeps newer values",
+            )
+
+
+def _content(kv: KeyValue | None) -> tuple[bytes, int] | None:
+    return (kv.value, kv.lease) if kv else None
+
+
+async def _is_undone(
+    client: Client, change: Difference, current: KeyValue | None, since: int
+) -> bool:
+    """Return whether an earlier run has done it. A controller may have written the object since."""
+    if current and change.after and is_object(current):
+        async with aclosing(read_versions(client, change.key, current.mod_revision)) as versions:
+            while (kv := await anext(versions, None)) and kv.mod_revision > since:
+                if kv.value == change.after.value:
+                    return True
+    return _content(current) == _content(change.after)
 
 
 async def detach_denied_leases(

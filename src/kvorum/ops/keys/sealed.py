@@ -72,14 +72,14 @@ class SealedFile:
 
 
 class SealedKeys:
-    """A set of keys whose values are in a `SealedFile`. It iterates in key order."""
+    """A set of versions whose values are in a `SealedFile`. It iterates in key order."""
 
     def __init__(self, file: SealedFile) -> None:
         self._file = file
-        self._places: dict[bytes, Place] = {}
+        self._places: dict[tuple[bytes, int], Place] = {}
 
     def add(self, kv: KeyValue) -> None:
-        self._places[kv.key] = self._file.append(kv.SerializeToString())
+        self._places[kv.key, kv.mod_revision] = self._file.append(kv.SerializeToString())
 
     def __len__(self) -> int:
         return len(self._places)

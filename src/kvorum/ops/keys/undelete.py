@@ -1,29 +1,59 @@
-"""Finds deleted keys and their last values. An undelete only creates keys, so it can be repeated.
+"""Selects deleted keys. An undelete only creates keys, so it can be repeated.
 
 A deleted key's last value is known only if no gap lies between its deletion and today: in a gap,
 it may have been written again. Such a search is refused, and names the point to ask for instead.
 The one exception is the gap after a snapshot file or a lineage that the user has named.
 """
 
-from collections.abc import AsyncGenerator, Callable, Iterable
+from collections.abc import AsyncGenerator, Iterable, Sequence
 from contextlib import aclosing
+from dataclasses import dataclass
 from typing import Final
 
 from kvorum.client import Client
-from kvorum.errors import CompactedError, ConfigError
+from kvorum.errors import CompactedError
 from kvorum.golang.quote import quote
 from kvorum.ops.errors import RefusedError
 from kvorum.ops.keys.batches import Leases, Planned, Skip, compare_live
-from kvorum.ops.keys.history_reader import Gap, History, in_thread
+from kvorum.ops.keys.history_reader import Gap, History
+from kvorum.ops.keys.kubernetes import NAMESPACES, root_of, split_key
 from kvorum.ops.keys.pager import Range, is_in_range
-from kvorum.ops.keys.reader import FIRST_REVISION, changes, compare_reads, oldest_revision
-from kvorum.ops.keys.replay_cost import warn_of_replay
-from kvorum.ops.keys.rollback import compacted_error
+from kvorum.ops.keys.rollback import compacted_error, explaining_revisions
 from kvorum.ops.keys.sealed import SealedKeys
-from kvorum.proto.kv_pb2 import Event, KeyValue
-lazy from kvorum.ops.archive.archive import Archive
+from kvorum.proto.kv_pb2 import KeyValue
+from kvorum.proto.ranges import prefix_range
 
-SEE_HISTORY: Final = "`kvorum keys history KEY` shows a key's versions"
+SEE_DELETIONS: Final = "`kvorum keys deletions` lists what was deleted"
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Selection:
+    """The deletions that a command names. With a namespace, `key` is the API server's prefix."""
+
+    key: bytes
+    is_prefix: bool = False
+    namespace: bytes = b""
+    revisions: Sequence[range] = ()
+    point: int = 0
+    """Each key of this revision counts as deleted by the next."""
+    since: int = 0
+
+    @property
+    def keys(self) -> Range:
+        return prefix_range(self.key) if self.is_prefix or self.namespace else (self.key, b"")
+
+    @property
+    def main_key(self) -> bytes:
+        return self.key + NAMESPACES + self.namespace if self.namespace else self.key
+
+    def has(self, key: bytes) -> bool:
+        if not self.namespace:
+            return is_in_range(key, self.keys)
+        is_likely = self.namespace in key and root_of(key) == self.key  # cheap, and rarely true
+        return is_likely and (key == self.main_key or split_key(key)[1] == self.namespace)
+
+    def has_revision(self, revision: int) -> bool:
+        return any(revision in span for span in self.revisions)
 
 
 async def plan_undelete(
@@ -38,47 +68,79 @@ async def plan_undelete(
             yield change, Skip.NEWER
 
 
-async def require_revision(history: History, keys: Range, revision: int) -> None:
-    """Raise ConfigError for a revision in the cluster's future."""
-    if not history.is_foreign and revision > (now := await history.newest(keys)):
-        raise ConfigError(f"there is no revision {revision} yet; the current one is {now}")
+async def find_deleted(
+    history: History, selection: Selection, found: SealedKeys
+) -> tuple[dict[bytes, int], int]:
+    """Add the last values of the selected keys. A typing error must not look like a success.
 
-
-async def find_state(history: History, keys: Range, revision: int, found: SealedKeys) -> None:
-    """Add the keys of a range at a revision. A typing error must not look like a success."""
-    await require_revision(history, keys, revision)
-    try:
-        async for kv in history.read(keys, revision):
+    Returns:
+        The revision that has deleted each key, and the one at which the history has ended too
+        early for the search, or 0.
+    """
+    keys, end = selection.keys if selection.is_prefix else (selection.main_key, b""), 0
+    last = max((span[-1] for span in selection.revisions), default=0)
+    first = min((span[0] - 1 for span in selection.revisions), default=selection.point)
+    async with explaining_revisions(history, keys, first, last):
+        if selection.point:
+            deleted = {}
+            async for kv in history.read(keys, first):
+                found.add(kv)
+                deleted[kv.key] = first + 1
+            if not deleted:
+                raise RefusedError(f"there was no such key at revision {first}", SEE_DELETIONS)
+            return deleted, 0
+        if selection.revisions:
+            deleted = await _find_in_revisions(history, selection, first, last)
+        elif selection.is_prefix:
+            deleted, end = await _find_since(history, keys, selection.since)
+        else:
+            deleted = {keys[0]: await find_last_deletion(history, keys[0], selection.since)}
+        async for kv in history.values_at([(key, at - 1) for key, at in deleted.items()]):
             found.add(kv)
-    except CompactedError:
-        raise await compacted_error(history.client, keys, f"revision {revision}") from None
-    if not found:
-        raise RefusedError(f"there was no such key at revision {revision}", SEE_HISTORY)
+    return deleted, end
 
 
-async def find_deleted_by(history: History, keys: Range, revision: int, found: SealedKeys) -> None:
-    """Add the keys of a range that one revision has deleted."""
-    await require_revision(history, keys, revision)
-    states = history.read(keys, revision - 1), history.read(keys, revision)
-    try:
-        async for change in compare_reads(*states):
-            if change.before is not None and change.after is None:
-                found.add(change.before)
-    except CompactedError:
-        raise await compacted_error(history.client, keys, f"revision {revision - 1}") from None
-    if not found:
-        raise RefusedError(f"revision {revision} deleted no such key", SEE_HISTORY)
+async def _find_in_revisions(
+    history: History, selection: Selection, since: int, until: int
+) -> dict[bytes, int]:
+    deleted: dict[bytes, int] = {}
+    keys, span = selection.keys, Gap(since, until)
+    is_step = span.is_one_step and not selection.namespace
+    async for one in (
+        history.lost_in(keys, span) if is_step else history.deletions(keys, since, until)
+    ):
+        if isinstance(one, Gap):
+            if history.archive is None:
+                raise CompactedError
+            raise RefusedError(f"no backup has {one}", SEE_DELETIONS)
+        if selection.has(one[0]) and selection.has_revision(one[1]):
+            deleted.setdefault(*one)
+    if not deleted:
+        raise RefusedError(f"{span} deleted no such key", SEE_DELETIONS)
+    return deleted
 
 
-async def find_last_value(
-    history: History,
-    key: bytes,
-    since: int = 0,
-    is_intact: Callable[[KeyValue], bool] = lambda _: True,
-) -> tuple[int, KeyValue]:
-    """Return the last revision at which a deleted key was intact, and its value then.
+async def _find_since(history: History, keys: Range, since: int) -> tuple[dict[bytes, int], int]:
+    deleted: dict[bytes, int] = {}
+    async for one in history.deletions(keys, since):
+        if not isinstance(one, Gap):
+            deleted.setdefault(*one)
+        elif not one.low:
+            return deleted, one.high
+        elif one.low != history.named_revision:
+            # The state before the gap lacks what was deleted earlier in the search.
+            advice = "pass a later --since, or restore all missing keys as they were "
+            if 0 < since < one.low:
+                advice += f"at that time with --to-revision={since}, or "
+            raise RefusedError(
+                f"keys may have been deleted in {one}, which no backup has",
+                f"{advice}before the gap with --to-revision={one.low}. {SEE_DELETIONS}",
+            )
+    return deleted, 0
 
-    If the key exists, that is its life before the current one.
+
+async def find_last_deletion(history: History, key: bytes, since: int = 0) -> int:
+    """Return the revision that has ended a key's last life, or the one before its current life.
 
     Raises:
         RefusedError: the history has no such value, or has a gap after it.
@@ -93,7 +155,7 @@ async def find_last_value(
                 gap = gap or (version if version.low != history.named_revision else None)
             elif version.version and version.create_revision == created:
                 point, gap = version.mod_revision - 1, None
-            elif not version.version or not is_intact(version):
+            elif not version.version:
                 point = version.mod_revision - 1
             elif gap:
                 raise RefusedError(
@@ -101,7 +163,9 @@ async def find_last_value(
                     f"to restore it as it was last seen, pass --to-revision={point}",
                 )
             else:
-                return point, version
+                return point + 1
+    if live:
+        raise RefusedError(f"{quote(key)} exists, and no deletion of it is known", SEE_DELETIONS)
     if history.archive is None:
         raise await compacted_error(history.client, (key, b""), "this key")
     span = f"after revision {end}" if not point and end else "in the history"
@@ -112,61 +176,3 @@ async def find_last_value(
         advice = "check the name" + (", or pass an older backup" if end and not point else "")
     reason = f"no deletion of {quote(key)} was found {span}{gaps}"
     raise RefusedError(reason, advice + history.archive.other_lineages)
-
-
-async def find_deleted_since(history: History, keys: Range, since: int, found: SealedKeys) -> int:
-    """Add the keys of a range that were deleted after a revision, with their last values.
-
-    Returns:
-        The revision at which the history ends, if that is after `since`; otherwise 0.
-    """
-    client, archive = history.client, history.archive
-    last: dict[bytes, int] = {}
-    """The revision before each key's last change if that is a deletion, and otherwise 0."""
-    at = await history.newest(keys)
-    if not history.is_foreign:
-        now, at = at, max(since, await oldest_revision(client, keys))
-        await warn_of_replay(client, keys, history.warn)
-        async for event in changes(client, keys, at, now):
-            last[event.kv.key] = event.kv.mod_revision - 1 if event.type == Event.DELETE else 0
-    if archive is not None:
-        if 0 < history.named_revision < at or history.is_foreign:
-            at = archive.newest
-            await in_thread(_add_state, archive, keys, at, last)
-        at = await in_thread(_add_deletions, archive, keys, since, at, last)
-    async for kv in history.values_at(
-        {key: revision for key, revision in last.items() if revision}
-    ):
-        found.add(kv)
-    return at if at > max(since, FIRST_REVISION) else 0
-
-
-def _add_state(archive: Archive, keys: Range, revision: int, last: dict[bytes, int]) -> None:
-    """Count all keys of a revision as deleted after it. Those that exist will not be written."""
-    for kv in archive.read(keys, revision):
-        last.setdefault(kv.key, revision)
-
-
-def _add_deletions(
-    archive: Archive, keys: Range, since: int, until: int, last: dict[bytes, int]
-) -> int:
-    """Return the revision that the search has reached."""
-    for change in archive.changes(since, until):
-        if not isinstance(change, Gap):
-            revision, key, stored = change
-            if is_in_range(key, keys):
-                last.setdefault(key, 0 if stored else revision - 1)
-        elif not change.low:
-            return change.high
-        elif change.is_one_step:
-            _add_state(archive, keys, change.low, last)
-        else:
-            # The state before the gap lacks what was deleted earlier in the search.
-            advice = "pass a later --since, or restore all missing keys as they were "
-            if 0 < since < change.low:
-                advice += f"at that time with --to-revision={since}, or "
-            raise RefusedError(
-                f"keys may have been deleted in {change}, which no backup has",
-                f"{advice}before the gap with --to-revision={change.low}",
-            )
-    return since

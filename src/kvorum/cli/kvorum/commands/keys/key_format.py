@@ -4,7 +4,7 @@ import base64
 import os
 from collections.abc import Iterator, Sequence
 
-from kvorum.cli.kvorum.runner import Operation
+from kvorum.cli.kvorum.runner import CONNECTION_FLAGS, Operation
 from kvorum.cli.shared.cobra import Context
 from kvorum.errors import ConfigError
 from kvorum.golang.quote import quote, to_bytes
@@ -31,12 +31,24 @@ def prefix_of(call: Context) -> Range:
     return prefix_range(to_bytes(call.args[0]) if call.args else b"")
 
 
-def undo_command(operation: Operation, prefix: bytes, revision: int) -> str:
-    """Return the rollback of what a revision did to a prefix."""
+def undo_command(operation: Operation, prefix: bytes, first: int, last: int) -> str:
+    """Return the rollback of what some revisions did to a prefix."""
     key = os.fsdecode(prefix.partition(b"\0")[0])  # no argument can have that byte
-    flags = f"--to-revision={revision - 1}", f"--from-revision={revision}"
+    flags = f"--to-revision={first - 1}", f"--from-revision={last}"
     words = (*flags, "--", key) if key.startswith("-") else (key, *flags)
     return operation.command_line("keys", "rollback", *words)
+
+
+def same_command(operation: Operation, name: str, extra: str, without: str = "") -> str:
+    """Return the running command with one more flag."""
+    call, flags = operation.call, []
+    for flag in sorted(set(call.flag_set.changed) - {*CONNECTION_FLAGS, without}):
+        value = call.flag_set.values[flag]
+        for one in value if isinstance(value, list | tuple) else [value]:
+            flags.append(f"--{flag}" if one is True else f"--{flag}={one}")
+    is_dashed = any(word.startswith("-") for word in call.args)
+    words = (*flags, extra, "--", *call.args) if is_dashed else (*call.args, *flags, extra)
+    return operation.command_line("keys", name, *words)
 
 
 def format_value(value: bytes) -> str:

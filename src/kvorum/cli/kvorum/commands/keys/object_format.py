@@ -21,6 +21,7 @@ from kvorum.ops.keys.kubernetes import (
     decode,
     flatten,
     has_unknown_fields,
+    is_secret,
     manifest_of,
     mappings,
     parse_object,
@@ -58,14 +59,14 @@ class ObjectFormatter:
     """Formats objects. The data of Secrets is hidden without --show-secrets."""
 
     def __init__(self, call: Context) -> None:
-        self._secrets = call.get_bool("show-secrets")
+        self._secrets = bool(call.flag_set.values.get("show-secrets"))
 
     def difference(self, change: Difference) -> str:
         """Format an added, deleted or changed object."""
         mark = "+" if change.before is None else "-" if change.after is None else "~"
         there = change.after or change.before
         assert there is not None
-        head = f"{mark} {format_key(change.key)}  {_title(decode(there.value))}".rstrip()
+        head = f"{mark} {format_key(change.key)}  {_title(decode(there))}".rstrip()
         if change.before is None or change.after is None:
             return head
         return "\n".join([head, *self._changes(change.before, change.after)])
@@ -82,7 +83,7 @@ class ObjectFormatter:
                 lines.append(f"{head}: deleted")
                 before = None
                 continue
-            lines.append(f"{head}, version {kv.version}: {_title(decode(kv.value))}")
+            lines.append(f"{head}, version {kv.version}: {_title(decode(kv))}")
             lines += self._changes(before, kv)
             before = kv
         return "\n".join(lines)
@@ -101,7 +102,7 @@ class ObjectFormatter:
                 problem = "it is encrypted, or not an object"
             elif has_unknown_fields(document):
                 problem = "it has fields that this release of Kvorum does not know"
-            elif document["kind"] == "Secret" and not self._secrets:
+            elif is_secret(stored) and not self._secrets:
                 problem = "it is a Secret; see --show-secrets"
             else:
                 documents.append(f"---\n# {title}\n{as_yaml(manifest_of(document))}")
@@ -118,7 +119,7 @@ class ObjectFormatter:
             return None
         return {
             "key": format_key(kv.key),
-            "object": to_serializable(decode(kv.value, kv.key), secrets=self._secrets),
+            "object": to_serializable(decode(kv), secrets=self._secrets),
             "create_revision": kv.create_revision,
             "mod_revision": kv.mod_revision,
             "version": kv.version,
@@ -126,7 +127,7 @@ class ObjectFormatter:
         }
 
     def _changes(self, before: KeyValue | None, after: KeyValue) -> Iterator[str]:
-        documents = [decode(kv.value, kv.key) if kv else {} for kv in (before, after)]
+        documents = [decode(kv) if kv else {} for kv in (before, after)]
         old_writers, new_writers = map(_pop_managed_fields, documents)
         if writers := {
             str(writer.get("manager")) for writer in new_writers if writer not in old_writers

@@ -16,6 +16,8 @@ from kvorum.ops.keys.pager import Range, is_in_range
 lazy from kvorum.ops.archive.opening import ArchiveRequest, open_archive
 
 NEED_STORE = ("age-identity", "lineage", "to-time", "from-time", "since")
+SEARCH_MS = 24 * 3600 * 1000
+"""How far a command that only reads searches a store, by default."""
 NS_PER_MS = 1_000_000
 
 
@@ -128,7 +130,6 @@ async def search_limit(operation: Operation, history: History, default_ms: int =
 
 def _time_of(call: Context, name: str, other_form: str = "") -> int:
     try:
-        return parse_time(call.get_str(name))
+        return parse_time(call.get_str(name), f"--{name}")
     except ConfigError as error:
-        text = str(error).replace("--to-time", f"--{name}", 1)
-        raise ConfigError(text + other_form if "must be like" in text else text) from None
+        raise ConfigError(f"{error}{other_form if 'must be like' in str(error) else ''}") from None

@@ -1,16 +1,15 @@
 """`kvorum keys undelete`: bring back deleted keys, or a Kubernetes namespace."""
 
 import re
-from functools import partial
+from contextlib import suppress
+from dataclasses import replace
 
-from kvorum.cli.kvorum.commands.keys.batch_report import BatchReport
-from kvorum.cli.kvorum.commands.keys.key_format import single_argument
+from kvorum.cli.kvorum.commands.keys.key_format import same_command, single_argument
 from kvorum.cli.kvorum.commands.keys.object_format import kubernetes_flag, show_secrets_flag
 from kvorum.cli.kvorum.commands.keys.restoring import (
-    Planner,
     Restorer,
+    needed_keys,
     restore_checks_flag,
-    selection_of,
     without_lease_flag,
 )
 from kvorum.cli.kvorum.commands.keys.store_flags import (
@@ -32,34 +31,29 @@ from kvorum.cli.shared.cobra import Context, flag
 from kvorum.cli.shared.exits import CommandError
 from kvorum.cli.shared.pflag import BOOL, INT64, STRING
 from kvorum.errors import ConfigError
-from kvorum.golang.quote import to_bytes
+from kvorum.golang.quote import quote, to_bytes
 from kvorum.ops.backup.catalog.layout import format_time
+from kvorum.ops.errors import RefusedError
 from kvorum.ops.keys.batches import Skip
+from kvorum.ops.keys.deletions import format_revisions
 from kvorum.ops.keys.history_reader import History, in_thread
-from kvorum.ops.keys.kubernetes_namespace import (
-    EVENT,
-    Namespace,
-    describe_jobs,
-    find_last_revision,
-    find_lost_volumes,
-    read_namespace,
-    require_not_terminating,
+from kvorum.ops.keys.kubernetes import (
+    field_at,
+    finished_at,
+    is_object,
+    is_terminating,
+    parse_object,
+    split_key,
 )
-from kvorum.ops.keys.kubernetes_restore import may_be_parent
+from kvorum.ops.keys.kubernetes_causes import EVENT, Undo, find_terminating, plan_objects
+from kvorum.ops.keys.kubernetes_roots import add_roots
+from kvorum.ops.keys.kubernetes_volumes import find_lost_volumes
 from kvorum.ops.keys.names import format_key
-from kvorum.ops.keys.pager import Range
 from kvorum.ops.keys.reader import FIRST_REVISION, oldest_revision
-from kvorum.ops.keys.rollback import USE_STORE
+from kvorum.ops.keys.rollback import USE_STORE, explaining_revisions
 from kvorum.ops.keys.sealed import SealedFile, SealedKeys
-from kvorum.ops.keys.undelete import (
-    find_deleted_by,
-    find_deleted_since,
-    find_last_value,
-    find_state,
-    plan_undelete,
-)
+from kvorum.ops.keys.undelete import Selection, find_deleted, plan_undelete
 from kvorum.ops.output import pluralize
-from kvorum.proto.ranges import prefix_range
 
 ETCD_PREFIX = "/registry"
 
@@ -78,14 +72,14 @@ if they do not fit. If some remain missing, it says which and exits with 1.
 Keys that were deleted before the last compaction need --store. After a compaction, --prefix cannot
 tell without it whether there are any. If it finds none to restore, it therefore exits with 4.
 
-With --kubernetes an object is restored as it was before its deletion began, with its namespace, and
-without deleted owners. With --namespace, KEY is the API server's --etcd-prefix, by default
-{ETCD_PREFIX}.
+A Kubernetes object returns as it was before its deletion began, with what that deletion caused: the
+contents of a namespace or a definition, and dependents. With --namespace, KEY is the API server's
+--etcd-prefix, by default {ETCD_PREFIX}. `kvorum keys deletions` lists values for --revision.
 """,
 )
 @flag("prefix", BOOL, False, "restore all deleted keys that start with KEY")
-@flag("namespace", STRING, "", "restore this namespace as it was before its deletion began")
-@flag("revision", INT64, 0, "restore only what this revision deleted, with the values it had then")
+@flag("namespace", STRING, "", "restore this namespace, or with --revision what was deleted in it")
+@flag("revision", STRING, "", "restore only what these revisions deleted, e.g. 267,379-381")
 @flag("to-revision", INT64, 0, "restore the missing keys that this revision had, with those values")
 @time_flag("to")
 @since_flag("  [default: until it is found]")
@@ -101,62 +95,98 @@ def undelete(call: Context) -> None:
 
 
 async def _undelete(operation: Operation) -> None:
-    call = operation.call
-    if is_given(call, "revision") and call.get_int("revision") <= FIRST_REVISION:
-        raise ConfigError(f"--revision must be at least {FIRST_REVISION + 1}")
-    if is_given(call, "to-revision") and call.get_int("to-revision") < FIRST_REVISION:
-        raise ConfigError(f"--to-revision must be at least {FIRST_REVISION}")
-    reject_together(call, "revision", "to-revision", "to-time", "since", "namespace")
-    reject_together(call, "since", "to-revision", "to-time")
-    reject_together(call, "namespace", "prefix")
-    if is_given(call, "namespace"):
-        await _undelete_namespace(operation, _namespace_of(call))
-        return
-    is_prefix, is_point = (
-        call.get_bool("prefix"),
-        is_given(call, "revision") or has_point(call, "to"),
-    )
-    is_everything = is_point and is_prefix and list(call.args) == [""]
-    key = b"" if is_everything else single_argument(call, "`kvorum keys undelete KEY`")
-    keys = prefix_range(key) if is_prefix else (key, b"")
-    await operation.require_one_cluster()
-    async with open_history(operation, keys, selection_of(call, keys)) as history:
-        restorer, end = Restorer(operation, history), 0
+    call, client, selection = operation.call, operation.client, _selection_of(operation.call)
+    is_needed = await needed_keys(operation, selection)
+    await _require_not_terminating(operation, selection)
+    async with open_history(operation, selection.keys, is_needed) as history:
+        restorer, undo = Restorer(operation, history, overwrites=False), Undo()
+        without_lease = call.get_bool("without-lease")
         with SealedFile() as file:
             found = SealedKeys(file)
-            if revision := call.get_int("revision"):
-                await find_deleted_by(history, keys, revision, found)
-            elif revision := await revision_of(operation, history, "to"):
-                await find_state(history, keys, revision, found)
-            elif is_prefix:
-                end = await _find_by_prefix(operation, history, keys, found, restorer.report)
-            else:
-                await _find_key(operation, history, key, found, restorer.report)
-            await restorer.write(_planner(operation), found)
-    _finish(restorer.report)
+            selection = replace(selection, point=await revision_of(operation, history, "to"))
+            deleted, end = await _select(operation, history, selection, found)
+            objects = await restorer.find_objects(found)
+            named = set(objects)
+            if selection.is_prefix and not selection.revisions:
+                named = await restorer.named(selection.key, objects)
+            undo.point = min(deleted.values(), default=1) - 1
+            undo.values = [objects[key] for key in sorted(named)]
+            if named and (restorer.adjusts or selection.namespace):
+                async with explaining_revisions(history, selection.keys, undo.point, 0):
+                    undo = await plan_objects(history, selection, [(k, deleted[k]) for k in named])
+                _decide_doubts(operation, history, selection, undo)
+                await _require_not_terminating(operation, selection)  # the search may be long
+            await _report_search(operation, history, selection, restorer, undo.point, end)
+            planned = plan_undelete(client, undo.values, without_lease=without_lease)
+            await restorer.prepare(planned, undo.point)
+            plain = (kv for kv in found if kv.key not in objects)
+            await restorer.write_keys(plan_undelete(client, plain, without_lease=without_lease))
+            await restorer.write_objects()
+    await _report_objects(operation, selection, restorer, undo)
+    restorer.finish("restored", (Skip.NEWER,))
     # A compaction leaves no trace of a deleted key. A single key is either found or refused.
-    if end and not (restorer.report.counts.total() or restorer.report.skips):
+    if end and not restorer.report.counts.total() and restorer.report.skips.keys() <= {Skip.NEWER}:
         raise CommandError(Outcome.NOT_CHECKED, None)
 
 
-async def _find_key(
-    operation: Operation, history: History, key: bytes, found: SealedKeys, report: BatchReport
-) -> None:
-    client, since = operation.client, await search_limit(operation, history)
-    if not (await client.kv.get(key, count_only=True)).count:
-        revision, value = await find_last_value(history, key, since)
-        await _report_point(operation, history, revision)
-        found.add(value)
-    oldest = await oldest_revision(client, (key, b""))
-    report.fields["compact_revision"] = oldest if oldest > FIRST_REVISION else 0
+def _selection_of(call: Context) -> Selection:
+    if is_given(call, "to-revision") and call.get_int("to-revision") < FIRST_REVISION:
+        raise ConfigError(f"--to-revision must be at least {FIRST_REVISION}")
+    reject_together(call, "revision", "to-revision", "to-time", "since")
+    reject_together(call, "since", "to-revision", "to-time")
+    reject_together(call, "namespace", "prefix")
+    spans = call.get_str("revision").split(",") if is_given(call, "revision") else []
+    revisions = [_parse_span(text) for text in spans]
+    if is_given(call, "namespace"):
+        return replace(namespace_selection(call), revisions=revisions)
+    is_prefix = call.get_bool("prefix")
+    is_everything = is_prefix and list(call.args) == [""] and (revisions or has_point(call, "to"))
+    key = b"" if is_everything else single_argument(call, "`kvorum keys undelete KEY`")
+    return Selection(key=key, is_prefix=is_prefix, revisions=revisions)
 
 
-async def _find_by_prefix(
-    operation: Operation, history: History, keys: Range, found: SealedKeys, report: BatchReport
-) -> int:
-    """Return the revision at which the history has ended too early; 0 if it has not."""
+def _parse_span(text: str) -> range:
+    match = re.fullmatch(r"([0-9]{1,18})(?:-([0-9]{1,18}))?", text)
+    if not (match and FIRST_REVISION < int(match[1]) <= int(match[2] or match[1])):
+        raise ConfigError(f"--revision must be at least {FIRST_REVISION + 1}, or like 267,379-381")
+    return range(int(match[1]), int(match[2] or match[1]) + 1)
+
+
+def namespace_selection(call: Context) -> Selection:
+    name, root = call.get_str("namespace"), call.args[0] if call.args else ETCD_PREFIX
+    if not re.fullmatch(r"[a-z0-9-]+", name):
+        raise ConfigError("--namespace must be a name of lower-case letters, digits and hyphens")
+    if len(call.args) > 1 or not re.fullmatch(r"(/[^/]+)+/?", root):
+        raise ConfigError(f"with --namespace, KEY is the API server's prefix, like {ETCD_PREFIX}")
+    add_roots([key := to_bytes(root.rstrip("/") + "/")])
+    return Selection(key=key, namespace=name.encode())
+
+
+async def _require_not_terminating(operation: Operation, selection: Selection) -> None:
+    for kv in (
+        [] if selection.is_prefix else (await operation.client.kv.get(selection.main_key)).kvs
+    ):
+        if is_object(kv) and is_terminating(parse_object(kv.value)):
+            instead = "wait until it is gone, and run the command again"
+            raise RefusedError(f"{quote(kv.key)} is still being deleted", instead)
+
+
+async def _select(
+    operation: Operation, history: History, selection: Selection, found: SealedKeys
+) -> tuple[dict[bytes, int], int]:
+    """Call `find_deleted`, with the limit of the search if there is one."""
     archive, since, is_cut = history.archive, 0, False
-    if archive and is_given(operation.call, "since"):
+    if selection.point or selection.revisions:
+        pass
+    elif not selection.is_prefix:
+        selection = replace(selection, since=await search_limit(operation, history))
+        if not selection.namespace and (live := (await history.client.kv.get(selection.key)).kvs):
+            with suppress(RefusedError):  # an interrupted run may have restored only the owner
+                if is_object(live[0]):
+                    return await find_deleted(history, selection, found)
+            return {}, 0
+        since = selection.since
+    elif archive and is_given(operation.call, "since"):
         time_ms, first = since_ms(operation.call), archive.first_backup
         is_cut = time_ms < first.time_ms  # that backup's own revisions have no times
         time_ms = max(time_ms, first.time_ms)
@@ -169,77 +199,83 @@ async def _find_by_prefix(
             "with --store, --prefix needs --since, --revision, --to-time or --to-revision:"
             " otherwise it would restore every key that was ever deleted on purpose"
         )
-    end = await find_deleted_since(history, keys, since, found) or (since if is_cut else 0)
-    report.fields["compact_revision"] = end
-    if end and archive:
-        report.note(
-            f"the backups begin at revision {end}: keys that were deleted up to there are not "
-            "restored"
+    deleted, end = await find_deleted(history, replace(selection, since=since), found)
+    return deleted, end or (since if is_cut else 0)
+
+
+def _decide_doubts(
+    operation: Operation, history: History, selection: Selection, undo: Undo
+) -> None:
+    """Refuse, unless the user has chosen revisions, a point or a file. Then only name them."""
+    chosen = [one.revision for one in undo.selected]
+    if undo.doubts and not (
+        selection.revisions or selection.point or history.named_revision + 1 in chosen
+    ):
+        everything = [*chosen, *(one.revision for one in undo.doubts)]
+        both, alone = (
+            same_command(
+                operation, "undelete", f"--revision={format_revisions(revisions)}", "since"
+            )
+            for revisions in (everything, chosen)
         )
-    elif end:
-        report.note(
-            f"the history is compacted at revision {end}: keys that were deleted up to there are "
-            f"not restored, and are only in backups; {USE_STORE}"
+        raise RefusedError(
+            "these were deleted at about the same time, and would stay missing:"
+            + "".join(f"\n  {one.revision}  {format_key(one.key)}" for one in undo.doubts),
+            f"to restore them too:\n  {both}\nor to leave them:\n  {alone}",
         )
-    return end
+    for one in undo.doubts:
+        undo.left_out[one.key] = f"revision {one.revision} deleted it, at about the same time"
 
 
-def _namespace_of(call: Context) -> Namespace:
-    name, root = call.get_str("namespace"), call.args[0] if call.args else ETCD_PREFIX
-    if not re.fullmatch(r"[a-z0-9-]+", name):
-        raise ConfigError("--namespace must be a name of lower-case letters, digits and hyphens")
-    if len(call.args) > 1 or not re.fullmatch(r"/[^/]+/?", root):
-        raise ConfigError(f"with --namespace, KEY is the API server's prefix, like {ETCD_PREFIX}")
-    return Namespace(to_bytes(root.rstrip("/") + "/"), name.encode())
-
-
-async def _undelete_namespace(operation: Operation, namespace: Namespace) -> None:
-    client, keys = operation.client, prefix_range(namespace.root)
-    await operation.require_one_cluster()
-    await require_not_terminating(client, namespace)
-
-    def is_selected(key: bytes) -> bool:
-        return namespace.has(key) or may_be_parent(key)
-
-    async with open_history(operation, keys, is_selected) as history:
-        if not (revision := await revision_of(operation, history, "to")):
-            since = await search_limit(operation, history)
-            revision = await find_last_revision(history, namespace, since)
-            await _report_point(operation, history, revision)
-        objects, left_out = await read_namespace(history, namespace, revision)
-        await require_not_terminating(client, namespace)  # the search may have taken minutes
-        restorer = Restorer(operation, history)
-        changes = await restorer.write(_planner(operation), objects)
+async def _report_search(
+    operation: Operation,
+    history: History,
+    selection: Selection,
+    restorer: Restorer,
+    point: int,
+    end: int,
+) -> None:
+    """Say what a search has chosen, and how far it got. The cluster's history has no times."""
     report = restorer.report
-    report.fields["left_out"] = {format_key(key): left_out[key] for key in sorted(left_out)}
-    for key, reason in sorted(left_out.items()):
+    if selection.point or selection.revisions:
+        if point < selection.point:
+            report.note(f"a deletion was under way, so its objects are those of revision {point}")
+        return
+    if not selection.is_prefix:
+        oldest = await oldest_revision(history.client, selection.keys)
+        report.fields["compact_revision"] = oldest if oldest > FIRST_REVISION else 0
+        if history.archive and point:
+            time_ms = await history.time_of(point + 1)
+            when = f", before the deletion at {format_time(time_ms)}" if time_ms else ""
+            when = ", the last of this backup" if point == history.named_revision else when
+            operation.report_progress(f"restoring the state of revision {point}{when}")
+        return
+    report.fields["compact_revision"] = end
+    rest = "keys that were deleted up to there are not restored"
+    if end and history.archive:
+        report.note(f"the backups begin at revision {end}: {rest}")
+    elif end:
+        rest += f", and are only in backups; {USE_STORE}"
+        report.note(f"the history is compacted at revision {end}: {rest}")
+
+
+async def _report_objects(
+    operation: Operation, selection: Selection, restorer: Restorer, undo: Undo
+) -> None:
+    report, left_out = restorer.report, dict(sorted(undo.left_out.items()))
+    if left_out or selection.namespace:
+        report.fields["left_out"] = {format_key(key): why for key, why in left_out.items()}
+    for key, reason in left_out.items():
         if reason != EVENT:
             operation.report_progress(f"left out: {format_key(key)}: {reason}")
     if count := sum(reason == EVENT for reason in left_out.values()):
         operation.report_progress(f"left out: {pluralize(count, 'Event')}")
-    for note in describe_jobs(changes):
-        report.note(note)
-    for loss in await find_lost_volumes(client, changes):
+    for kv in (one.after for one in restorer.changes if one.after):
+        job = parse_object(kv.value) if split_key(kv.key)[0] == b"jobs" else None
+        if job and not finished_at(job) and not field_at(job, "spec", "suspend"):
+            report.note(f"{quote(kv.key)}: this Job had not finished, and starts a new Pod")
+    for loss in await find_lost_volumes(operation.client, undo.values, undo.point):
         report.add_loss(loss)
-    _finish(report)
-
-
-async def _report_point(operation: Operation, history: History, revision: int) -> None:
-    """Say what a search has chosen. The cluster's own history is recent, and has no times."""
-    if (archive := history.archive) is None:
-        return
-    time_ms = await in_thread(archive.time_of, revision + 1)
-    when = f", before the deletion at {format_time(time_ms)}" if time_ms else ""
-    if revision == history.named_revision:
-        when = ", the last of this backup"
-    operation.report_progress(f"restoring the state of revision {revision}{when}")
-
-
-def _planner(operation: Operation) -> Planner:
-    without_lease = operation.call.get_bool("without-lease")
-    return partial(plan_undelete, operation.client, without_lease=without_lease)
-
-
-def _finish(report: BatchReport) -> None:
-    report.finish(only_puts=False)
-    report.require_all("restored", (Skip.NEWER,))
+    for key in await find_terminating(operation.client, selection, undo):
+        report.add_loss(f"{quote(key)}: it is still being deleted; undelete it when it is gone")
+    restorer.needs_restart |= undo.has_dependents
