@@ -74,7 +74,6 @@ nav:
           - operate/undelete.md
           - operate/roll-back.md
           - operate/keys-from-backups.md
-          - operate/point-in-time.md
           - operate/restore-namespace.md
           - operate/who-deleted.md
       - Set up:

@@ -1,11 +1,12 @@
-"""Time and peak memory of `kvorum keys undelete --store`, for one key and for a namespace.
+"""Time and peak memory of `kvorum keys undelete --store`, and of the list of deletions.
 
     python -m bench.undo [MIB ...]
 
 A member of stock 3.6 has that much data, which compresses to a quarter, and the backup service
-stores it encrypted. A key and a namespace are deleted, compacted, and undeleted.
+stores it encrypted. Half of it is Pods, which an undo skips, and half ConfigMaps, which it must keep.
+A key and two namespaces are deleted, compacted, listed, and undeleted.
 
-Then the smallest store gets a day of generated segments, with 18 writes a second. They are searched
+Then the smallest store gets a day of generated segments, with 18 writes a second to Pods. They are searched
 and restored in the directory, and in an S3 bucket that answers each request after 30 ms.
 """
 
@@ -40,10 +41,10 @@ from kvorum.ops.backup.catalog.layout import PREDECESSOR_DIGITS, SHA_DIGITS, Seg
 from kvorum.proto.kv_pb2 import KeyValue
 from kvorum.proto.rpc_pb2 import StatusRequest, TxnRequest
 
-OBJECTS, PUTS_PER_TXN = 1000, 128
+NAMESPACES, PUTS_PER_TXN = {"shop": 1000, "large": 10_000}, 128
 SEGMENT_MS, DAY_SEGMENTS, SEGMENT_WRITES = 5000, 17_280, 90
 ROUND_TRIP_S, LISTED_KEYS = 0.03, 1000
-NAMESPACE, KEYS = b"/registry/namespaces/shop", (b"/config/app", b"/config/day")
+KEYS = b"/config/app", b"/config/day"
 
 
 def new_object(**metadata: str) -> bytes:
@@ -54,8 +55,9 @@ def new_object(**metadata: str) -> bytes:
     ).encode()
 
 
-def other_key() -> bytes:
-    return b"/registry/pods/team%s/%s" % (
+def other_key(resource: bytes = b"pods") -> bytes:
+    return b"/registry/%s/team%s/%s" % (
+        resource,
         os.urandom(1).hex().encode(),
         os.urandom(8).hex().encode(),
     )
@@ -67,18 +69,23 @@ def commit(calls: Calls, operations) -> None:
 
 
 def back_up_a_deletion(calls: Calls, size_mib: int, store: Path, *flags: str) -> None:
-    own = [
-        *KEYS,
-        *(b"/registry/configmaps/shop/%d" % number for number in range(OBJECTS)),
-        NAMESPACE,
+    namespaces = [b"/registry/namespaces/" + name.encode() for name in NAMESPACES]
+    contents = [
+        f"/registry/configmaps/{name}/{number}".encode()
+        for name, count in NAMESPACES.items()
+        for number in range(count)
     ]
+    own = [*KEYS, *contents, *namespaces]
     commit(calls, (op_put(key, new_object()) for key in own))
     while calls.status_call(StatusRequest()).dbSizeInUse < size_mib << 20:
-        commit(calls, (op_put(other_key(), new_object()) for _ in range(10 * PUTS_PER_TXN)))
+        commit(
+            calls, (op_put(other_key(one), new_object()) for one in (b"pods", b"configmaps") * 640)
+        )
     calls.compact(calls.revision())
     with backup_service(str(store), *flags, log=store.with_name("service.log")):
         wait_until(lambda: newest_of(str(store)), "no full backup", timeout_s=900, interval_s=1)
-        calls.put(NAMESPACE, new_object(deletionTimestamp="now"))
+        for key in namespaces:
+            calls.put(key, new_object(deletionTimestamp="now"))
         commit(calls, map(op_delete, own))
         calls.compact(calls.put(b"compact_rev_key").header.revision)
         calls.put(b"compact_rev_key")
@@ -178,7 +185,18 @@ def main() -> None:
             print(f"{size_mib} MiB, packed into {backup.size_bytes >> 20} MiB", flush=True)
             undelete = *KVORUM, "keys", "undelete", at, f"--age-identity={identity}"
             measure("one key", *undelete, f"--store={store}", KEYS[0].decode())
-            measure(f"a namespace of {OBJECTS}", *undelete, f"--store={store}", "--namespace=shop")
+            listing = (
+                *KVORUM,
+                "keys",
+                "deletions",
+                at,
+                f"--age-identity={identity}",
+                f"--store={store}",
+            )
+            measure("the deletions", *listing)
+            for namespace, count in NAMESPACES.items():
+                flags = f"--store={store}", f"--namespace={namespace}"
+                measure(f"a namespace of {count}", *undelete, *flags)
             if size_mib == sizes[0]:
                 add_a_day(store, Packer([recipient]))
                 serve_bucket(store)
@@ -186,6 +204,10 @@ def main() -> None:
                 search = *undelete, KEYS[1].decode(), f"--lineage={backup.lineage}", "--dry-run"
                 measure("one key, a day ago", *search, f"--store={store}")
                 measure("the same from S3", *search, "--store=s3://backups")
+                lineage = f"--lineage={backup.lineage}"
+                measure("the deletions of a day", *listing, lineage, "--since=48h")
+                flags = f"--store={store}", lineage, "--namespace=shop", "--dry-run"
+                measure("a namespace, a day ago", *undelete, *flags)
                 restore = (
                     *KVORUM,
                     "restore",

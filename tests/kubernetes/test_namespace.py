@@ -305,7 +305,10 @@ def test_claim_without_its_volume_is_restored_and_reported_as_lost(harmed: Site)
 
 def test_secret_of_a_retired_encryption_key_is_refused(site: Site) -> None:
     """It is written into a namespace that the API server does not see, or that would stop."""
-    root, namespace = b"/elsewhere/", {"kind": "Namespace", "metadata": {"uid": "u"}}
+    root, namespace = (
+        b"/elsewhere/",
+        {"apiVersion": "v1", "kind": "Namespace", "metadata": {"uid": "u"}},
+    )
     site.etcd.put(root + b"namespaces/old", json.dumps(namespace).encode())
     site.etcd.put(root + b"secrets/old/login", b"k8s:enc:aescbc:v1:retired:\0")
     site.etcd.delete_call(DeleteRangeRequest(key=root, range_end=prefix_range(root)[1]))

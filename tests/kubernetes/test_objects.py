@@ -2,7 +2,6 @@
 
 import json
 import random
-import shlex
 from collections.abc import Iterator
 from dataclasses import dataclass
 from pathlib import Path
@@ -175,7 +174,7 @@ def test_history_names_fields_and_shows_a_change_to_zero(kube: Kubernetes) -> No
     assert kube.api.get(f"{path}/sample")["spec"]["replicas"] == 3
 
 
-def test_undelete_restores_a_claim_with_its_namespace_and_can_be_undone(kube: Kubernetes) -> None:
+def test_undelete_restores_a_claim_with_its_namespace(kube: Kubernetes) -> None:
     shop, claims = f"{NAMESPACES}/shop", f"{NAMESPACES}/shop/persistentvolumeclaims"
     kube.api.create_namespace("shop")
     namespace = kube.api.get(shop)
@@ -191,10 +190,7 @@ def test_undelete_restores_a_claim_with_its_namespace_and_can_be_undone(kube: Ku
     restored = kube.assert_alive(claim, f"{claims}/sample")
     assert restored["metadata"]["finalizers"] == ["kubernetes.io/pvc-protection"]
 
-    bystander = kube.create(f"{NAMESPACES}/default/secrets", "bystander")
-    undo = kvorum(*shlex.split(done.stdout.partition("To undo: ")[2])[1:])
-    assert undo.stdout.startswith("0 created, 2 deleted, 0 changed"), undo.stderr
-    kube.assert_alive(bystander, f"{NAMESPACES}/default/secrets/bystander")
+    assert "To undo" not in done.stdout  # only the API server may delete the claim
 
 
 def test_undelete_drops_only_an_owner_that_stays_deleted(kube: Kubernetes) -> None:

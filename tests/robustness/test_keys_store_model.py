@@ -24,7 +24,7 @@ from kvorum.ops.checks import Checks
 from kvorum.ops.errors import RefusedError
 from kvorum.ops.keys.history_reader import Gap, History
 from kvorum.ops.keys.sealed import SealedFile, SealedKeys
-from kvorum.ops.keys.undelete import find_deleted_since, find_last_value
+from kvorum.ops.keys.undelete import Selection, find_deleted, find_last_deletion
 from tests.support.backups import backup_service, backups_of
 from tests.support.cluster import start_member
 from tests.support.ops_cli import DONE, REFUSED, answer_of, kvorum
@@ -220,7 +220,8 @@ class Check:
         missing = set(KEYS) - states[self.newest].keys()
         with SealedFile() as file:
             try:
-                await find_deleted_since(history, RANGE, since, found := SealedKeys(file))
+                selection = Selection(key=b"/k/", is_prefix=True, since=since)
+                await find_deleted(history, selection, found := SealedKeys(file))
             except RefusedError:
                 assert not self.is_whole(since)
                 return
@@ -248,7 +249,8 @@ class Check:
     async def check_last_value(self, history, key):
         deleted = max((at for at in self.past.deletions(key) if at <= self.newest), default=0)
         try:
-            revision, kv = await find_last_value(history, key)
+            revision = await find_last_deletion(history, key) - 1
+            (kv,) = [kv async for kv in history.values_at([(key, revision)])]
         except RefusedError as refusal:
             named = re.search(r"--to-revision=(\d+)", refusal.instead)
         else:

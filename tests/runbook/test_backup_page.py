@@ -80,7 +80,7 @@ def back_up_a_mistake(operator: Operator) -> str:
 
 
 def restore_to(time: str, operator: Operator) -> None:
-    operator.open("operate/point-in-time.md", "Copy keys back from a point in time")
+    operator.open("operate/keys-from-backups.md", "Copy keys back from a point in time")
     operator.run()
     operator.places[re.search(r"--to-time=(\S+)", operator.pending[0].text)[1]] = time
     operator.run()

@@ -6,6 +6,7 @@ import re
 import shutil
 import subprocess
 from dataclasses import dataclass
+from functools import partial
 from pathlib import Path
 
 import pytest
@@ -295,16 +296,25 @@ def test_manual_restores_from_backups(operator):
         assert answer_of("keys", "undelete", *flags)["created"] == 1
         assert len(calls.get(b"/registry/", b"/registry0").kvs) == 4
 
+        put_object(calls, b"namespaces/blog", "v1", "Namespace")
+        put_object(calls, b"services/specs/blog/web", "v1", "Service")
+        put_object(calls, b"configmaps/blog/theme", "v1", "ConfigMap")
+        first = calls.delete(b"/registry/services/specs/blog/web").header.revision
+        calls.delete(b"/registry/configmaps/blog/theme")
+        stored_now()
+        operator.open("operate/restore-namespace.md", "Objects in a namespace that still exists")
+        assert f"--revision={first}-{first + 1} " in operator.pending[1].text
+        operator.run_rest()
+
+
+def put_object(calls, path, version, kind, owner="", **metadata):
+    metadata |= {"uid": kind, "ownerReferences": [{"uid": owner, "controller": True}] * bool(owner)}
+    document = {"apiVersion": version, "kind": kind, "metadata": metadata}
+    calls.put(b"/registry/" + path, json.dumps(document).encode())
+
 
 def delete_a_namespace(calls):
-    def put(path, version, kind, owner="", **metadata):
-        metadata |= {
-            "uid": kind,
-            "ownerReferences": [{"uid": owner, "controller": True}] * bool(owner),
-        }
-        document = {"apiVersion": version, "kind": kind, "metadata": metadata}
-        calls.put(b"/registry/" + path, json.dumps(document).encode())
-
+    put = partial(put_object, calls)
     put(b"namespaces/shop", "v1", "Namespace")
     put(b"secrets/shop/login", "v1", "Secret")
     put(b"deployments/shop/web", "apps/v1", "Deployment")

@@ -5,10 +5,13 @@ The values were made with k8s.io/api 0.31 and 'k8s' with a zero byte in front.
 
 import base64
 import json
+from typing import Any
 
 import pytest
 
-from kvorum.ops.keys.kubernetes import decode, object_prefix, to_serializable
+from kvorum.ops.keys import kubernetes
+from kvorum.ops.keys.kubernetes import object_prefix, to_serializable
+from kvorum.proto.kv_pb2 import KeyValue
 from tests.support.calls import Calls
 from tests.support.ops_cli import FAILED, WRONG_USE, answer_of, kvorum
 from tests.support.servers import start_server
@@ -32,6 +35,10 @@ CONFIG = (
 )
 CUSTOM = json.dumps({"apiVersion": "example.com/v1", "kind": "Tab", "metadata": {"name": "t"}})
 ENCRYPTED = b"k8s:enc:aescbc:v1:key1:\x00\x01"
+
+
+def decode(stored: bytes) -> Any:
+    return kubernetes.decode(KeyValue(value=stored))
 
 
 def value(text: str) -> bytes:
@@ -99,7 +106,12 @@ def test_secrets_are_hidden_by_default() -> None:
     assert "hunter2" not in shown
     assert "aHVudGVyMg" not in shown
     assert to_serializable(found, secrets=True)["data"] == {"password": "hunter2"}
-    stored_as_json = {"kind": "Secret", "data": {"password": "aHVudGVyMg=="}}
+    stored_as_json = {
+        "apiVersion": "v1",
+        "kind": "Secret",
+        "metadata": {},
+        "data": {"a": "aHVudGVyMg=="},
+    }
     assert "aHVudGVyMg" not in str(decode(json.dumps(stored_as_json).encode()))
 
 

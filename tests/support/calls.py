@@ -88,6 +88,10 @@ class Calls:
         request = rpc.RangeRequest(key=key, range_end=range_end, **fields)
         return self.range_call(request, timeout=DEADLINE_S)
 
+    def delete(self, key: bytes, range_end: bytes = b"") -> Any:
+        """Delete a key or a range."""
+        return self.delete_call(rpc.DeleteRangeRequest(key=key, range_end=range_end))
+
     def compact(self, revision: int, **fields: Any) -> Any:
         request = rpc.CompactionRequest(revision=revision, **fields)
         return self.compact_call(request, timeout=DEADLINE_S)

@@ -79,11 +79,11 @@ class ControlPlane:
             *flags,
         )
 
-    def stop(self) -> None:
-        for process in self._processes.values():
+    def stop(self, *names: str) -> None:
+        """Stop these programs; by default, all."""
+        for process in map(self._processes.pop, names or [*self._processes]):
             process.kill()
             process.wait()
-        self._processes.clear()
 
     def check_running(self) -> None:
         for name, process in self._processes.items():

@@ -5,15 +5,17 @@ import pytest
 from kvorum.ops.deploy.pods import as_yaml
 from kvorum.ops.exact_json import read_json, write_json
 from kvorum.ops.keys.kubernetes import decode, flatten, manifest_of, parse_object, to_serializable
+from kvorum.proto.kv_pb2 import KeyValue
 
+HEAD = '"apiVersion": "v1", "kind": '
 NUMBERS = "19.90", "9007199254740993.0", "1e3", "1e+16", "-0", "0.1", "7", "1" * 5000, "1E400"
 
 
 @pytest.mark.parametrize("number", NUMBERS, ids=lambda number: number[:20])
 def test_number_is_written_as_it_was_read(number: str) -> None:
-    text = f'{{"kind": "Order", "metadata": {{}}, "n": {number}, "n": [{number}], "n": "{number}"}}'
+    text = f'{{{HEAD}"Order", "metadata": {{}}, "n": {number}, "n": [{number}], "n": "{number}"}}'
     assert write_json(read_json(text)) == text
-    shown = to_serializable(decode(text.encode()), secrets=False)
+    shown = to_serializable(decode(KeyValue(value=text.encode())), secrets=False)
     assert write_json(shown) == text
     assert f"\nn: {number}\n" in as_yaml(manifest_of(parse_object(text.encode()))).replace("'", "")
 
@@ -26,8 +28,10 @@ def test_lookup_finds_the_last_of_a_name_and_every_leaf_is_listed() -> None:
 
 def test_repeated_names_reveal_nothing_of_a_secret() -> None:
     metadata = '"metadata": {"annotations": {"a": "hunter2"}, "annotations": {}}'
-    text = f'{{"kind": "Secret", {metadata}, {metadata}, "data": {{"a": "hunter2"}}, "data": {{}}}}'
-    assert "hunter2" not in write_json(to_serializable(decode(text.encode()), secrets=False))
+    text = f'{{{HEAD}"Secret", {metadata}, {metadata}, "data": {{"a": "hunter2"}}, "data": {{}}}}'
+    assert "hunter2" not in write_json(
+        to_serializable(decode(KeyValue(value=text.encode())), secrets=False)
+    )
 
 
 @pytest.mark.parametrize("pair", [("0.0", "-0.0"), ("0", "-0"), ("1.5", "1.50")])

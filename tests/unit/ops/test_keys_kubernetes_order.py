@@ -22,8 +22,12 @@ DEFINITION = "apiextensions.k8s.io/customresourcedefinitions/sheets.my.com"
 
 
 def value_of(uid, owner="", **more):
-    metadata = {"uid": uid, "ownerReferences": [{"uid": owner, "name": "a"}] * bool(owner), **more}
-    return json.dumps({"kind": "Thing", "metadata": metadata}).encode()
+    metadata = {
+        "uid": uid,
+        "ownerReferences": [{"uid": owner, "name": "a", "kind": "Secret"}] * bool(owner),
+        **more,
+    }
+    return json.dumps({"apiVersion": "v1", "kind": "Thing", "metadata": metadata}).encode()
 
 
 @for_each(
@@ -58,6 +62,14 @@ def value_of(uid, owner="", **more):
             [["namespaces/n", "replicasets/n/a"], ["pods/n/a"]],
         ),
         ({"secrets/n/a": "secrets/n/a"}, [["secrets/n/a"]]),
+        (  # an encrypted owner is known by its kind and name
+            {"configmaps/n/b": "secrets/n/a", "secrets/n/a": None},
+            [["secrets/n/a"], ["configmaps/n/b"]],
+        ),
+        (
+            {"statefulsets/n/a": "", "persistentvolumeclaims/n/a": "", "deployments/n/a": ""},
+            [["persistentvolumeclaims/n/a", "deployments/n/a", "statefulsets/n/a"]],
+        ),
     ],
 )
 def test_stages_follow_the_owners(objects, expected):
@@ -72,7 +84,7 @@ def stages(objects):
         kv.value = ENCRYPTED if owner is None else value_of(path, owner)
         changes.append(Difference(kv.key, None, kv))
     return [
-        [one.key.decode().removeprefix("/registry/") for one in stage]
+        [one.key.decode().removeprefix("/registry/") for txn in stage for one in txn]
         for stage in stages_of(changes)
     ]
 
@@ -116,8 +128,8 @@ def test_object_that_is_deleted_again_fails_the_command(calls, command):
         lines = stderr.read().splitlines()
         assert process.wait() == FAILED
     assert [line for line in lines if line.startswith("lost")] == [
-        'lost: "/registry/middle/a": Kubernetes has deleted it again',
         'lost: "/registry/bottom/a": its owner is not restored, so it will be deleted',
+        'lost: "/registry/middle/a": Kubernetes has deleted it again',
     ]
 
 
@@ -131,22 +143,23 @@ def test_retired_encryption_key_is_refused_only_if_its_value_would_be_written(ca
     point = f"--to-revision={revision}", calls.at
     for words in (
         "undelete --prefix",
-        "undelete --prefix --kubernetes",
-        "rollback",
+        "undelete --prefix --skip-check=objects",
         "rollback --no-delete",
     ):
         done = kvorum("keys", *words.split(), "/registry/secrets/", *point)
         assert (done.returncode, "--skip-check=encryption-key" in done.stderr) == (REFUSED, True)
     assert answer_of("keys", "undelete", "/registry/secrets/n/rewritten", *point)["created"] == 0
-    calls.put(b"/registry/secrets/m/witness", ENCRYPTED)
-    assert answer_of("keys", "undelete", "/registry/secrets/n/gone", calls.at)["created"] == 1
+    calls.put(b"/registry/secrets/m/later", ENCRYPTED)  # another key may have that name by now
+    words = "keys", "undelete", "/registry/secrets/n/gone", *point
+    assert kvorum(*words).returncode == REFUSED
+    assert answer_of(*words, "--skip-check=encryption-key")["created"] == 1
 
 
 @pytest.mark.slow
 def test_encrypted_namespace_needs_a_point(calls):
-    revision = calls.put(b"/registry/namespaces/n", ENCRYPTED).header.revision
-    delete_all(calls)
     calls.put(b"/registry/namespaces/default", ENCRYPTED)
+    revision = calls.put(b"/registry/namespaces/n", ENCRYPTED).header.revision
+    calls.delete_call(DeleteRangeRequest(key=b"/registry/namespaces/n"))
     words = "keys", "undelete", "--namespace=n", "--dry-run", calls.at
     done = kvorum(*words)
     assert (done.returncode, "pass --to-time or --to-revision" in done.stderr) == (REFUSED, True)

@@ -9,7 +9,7 @@ from typing import Any
 
 import pytest
 
-from kvorum.cli.kvorum.commands.keys.restoring import as_planned
+from kvorum.cli.kvorum.commands.keys.rollback import as_planned
 from kvorum.client import Client, prefix_range
 from kvorum.ops.errors import RefusedError
 from kvorum.ops.keys import reader
@@ -19,7 +19,7 @@ from kvorum.ops.keys.kubernetes_restore import adjust_for_kubernetes
 from kvorum.ops.keys.pager import Range
 from kvorum.ops.keys.rollback import Plan, apply_plan, plan_rollback
 from kvorum.ops.keys.sealed import SealedFile, SealedKeys
-from kvorum.ops.keys.undelete import find_deleted_since, plan_undelete
+from kvorum.ops.keys.undelete import Selection, find_deleted, plan_undelete
 from kvorum.proto.wire import delimited
 from tests.support.seeds import seeds
 from tests.support.servers import start_server
@@ -37,7 +37,9 @@ async def client(monkeypatch: pytest.MonkeyPatch) -> AsyncIterator[Client]:
 
 
 async def put(client: Client, key: bytes, **metadata: Any) -> None:
-    await client.kv.put(key, json.dumps({"kind": "Thing", "metadata": metadata}).encode())
+    await client.kv.put(
+        key, json.dumps({"apiVersion": "v1", "kind": "Thing", "metadata": metadata}).encode()
+    )
 
 
 async def stored(client: Client, root: bytes) -> dict[bytes, Any]:
@@ -47,7 +49,8 @@ async def stored(client: Client, root: bytes) -> dict[bytes, Any]:
 
 async def plan_deleted(client: Client, keys: Range) -> Plan:
     with SealedFile() as file:
-        await find_deleted_since(History(client), keys, 0, found := SealedKeys(file))
+        selection = Selection(key=keys[0], is_prefix=True)
+        await find_deleted(History(client), selection, found := SealedKeys(file))
         changes = [change async for change, _ in plan_undelete(client, found)]
     now = await client.kv.get(*keys, count_only=True)
     return Plan(keys, now.header.revision, now.count, tuple(changes))
@@ -87,7 +90,7 @@ async def write_history(client: Client, rng: random.Random, root: bytes) -> tupl
 async def test_random_restore_leaves_no_reason_to_delete_and_can_be_undone(client: Client) -> None:
     outcomes: Counter[str] = Counter()
     for seed in seeds(60):
-        rng, root = random.Random(seed), b"/registry%d/" % seed
+        rng, root = random.Random(seed), b"/plain%d/" % seed
         oldest, newest = await write_history(client, rng, root)
         before = await stored(client, root)
         keys = prefix_range(root + rng.choice([b"", b"pods/", b"pods/shop/a"]))
@@ -95,6 +98,7 @@ async def test_random_restore_leaves_no_reason_to_delete_and_can_be_undone(clien
             plain = await plan_deleted(client, keys)
         else:
             plain = await plan_rollback(History(client), keys, rng.randint(oldest, newest))
+            plain = replace(plain, changes=tuple(one for one in plain.changes if one.after))
         try:
             plan, notes = await adjust(client, plain)
         except RefusedError:
@@ -143,13 +147,12 @@ async def test_namespace_created_meanwhile_is_not_overwritten(client: Client, co
     assert len(await stored(client, b"/registry/")) == count + 1
 
 
-async def test_encrypted_object_gets_its_namespace_and_a_note(client: Client) -> None:
+async def test_encrypted_object_gets_its_namespace(client: Client) -> None:
     await put(client, NAMESPACE)
     await client.kv.put(SECRETS + b"db", b"k8s:enc:aescbc:v1:key1:\x00")
     await client.kv.delete(*prefix_range(b"/registry/"))
-    plan, notes = await adjust(client, await plan_deleted(client, prefix_range(SECRETS)))
+    plan, _ = await adjust(client, await plan_deleted(client, prefix_range(SECRETS)))
     assert [change.key for change in plan.changes] == [NAMESPACE, SECRETS + b"db"]
-    assert "it is encrypted" in notes[0]
 
 
 async def test_object_with_unknown_fields_is_not_rewritten(client: Client) -> None:
@@ -161,19 +164,3 @@ async def test_object_with_unknown_fields_is_not_rewritten(client: Client) -> No
     await client.kv.delete(SECRETS + b"db")
     with pytest.raises(RefusedError, match="fields that this release of Kvorum does not know"):
         await adjust(client, await plan_deleted(client, prefix_range(SECRETS)))
-
-
-@pytest.mark.parametrize("packed", ["object", "namespace", "owner", "earlier value"])
-async def test_each_value_that_cannot_be_decoded_gets_a_note(client: Client, packed: str) -> None:
-    pod, owner = b"/registry/pods/shop/a", b"/registry/jobs/shop/b"
-    key = {"namespace": NAMESPACE, "owner": owner}.get(packed, pod)
-    await put(client, NAMESPACE)
-    await put(client, owner, uid="b")
-    await put(client, pod, ownerReferences=[{"kind": "Job", "name": "b", "uid": "b"}])
-    await client.kv.put(key, b"\x28\xb5\x2f\xfd compressed")
-    if packed == "earlier value":
-        await put(client, pod, deletionTimestamp="now")
-    await client.kv.delete(pod)
-    _, notes = await adjust(client, await plan_deleted(client, (pod, b"")))
-    (note,) = (note for note in notes if "cannot decode" in note)
-    assert key.decode() in note

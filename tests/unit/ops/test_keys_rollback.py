@@ -13,7 +13,7 @@ from kvorum.ops.keys.history_reader import History
 from kvorum.ops.keys.reader import _has_reliable_progress
 from kvorum.ops.keys.rollback import apply_plan, plan_rollback
 from kvorum.ops.keys.sealed import SealedFile, SealedKeys
-from kvorum.ops.keys.undelete import find_deleted_by, plan_undelete
+from kvorum.ops.keys.undelete import Selection, find_deleted, plan_undelete
 from tests.support.seeds import seeds
 from tests.support.servers import Server, start_server
 
@@ -101,9 +101,13 @@ async def test_undelete_of_a_revision_restores_only_its_missing_keys(client: Cli
             assert f"undelete PREFIX --prefix --revision={revision}" in str(refusal.value)
         with SealedFile() as file:
             found = SealedKeys(file)
+            wrong, right = (
+                Selection(key=keys[0], is_prefix=True, revisions=[range(at, at + 1)])
+                for at in (revision + 1, revision)
+            )
             with pytest.raises(RefusedError, match="deleted no such key"):
-                await find_deleted_by(History(client), keys, revision + 1, found)
-            await find_deleted_by(History(client), keys, revision, found)
+                await find_deleted(History(client), wrong, found)
+            await find_deleted(History(client), right, found)
             batches = [one async for one in Writer(client).write(plan_undelete(client, found))]
         kept = {batch.changes[0].key for batch in batches if batch.skip is Skip.NEWER}
         assert kept == old.keys() & newer.keys()
@@ -138,7 +142,7 @@ async def check_rollback(client: Client, rng: random.Random, prefix: bytes) -> N
     undone = {key for key in {*old, *new} if old.get(key) != new.get(key)}
     expected = {key: value for key, value in model.items() if key not in undone}
     expected |= {key: old[key] for key in undone if key in old}
-    must_refuse = any(model.get(key) != new.get(key) for key in undone)
+    must_refuse = any(model.get(key) not in (new.get(key), old.get(key)) for key in undone)
     try:
         plan = await plan_rollback(History(client), keys, goal, from_revision=since)
         if rng.random() < 0.5:

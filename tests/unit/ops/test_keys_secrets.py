@@ -3,8 +3,8 @@
 import json
 from random import Random
 
-from kvorum.console.values import Value, is_hidden
-from kvorum.ops.keys.kubernetes import decode, flatten, to_serializable
+from kvorum.console.values import Value
+from kvorum.ops.keys.kubernetes import decode, flatten, is_object, is_secret, to_serializable
 from kvorum.ops.keys.kubernetes_schema import MAGIC
 from kvorum.proto.kv_pb2 import KeyValue
 from kvorum.proto.wire import delimited
@@ -25,7 +25,9 @@ def json_secret(random: Random) -> bytes:
 
     metadata = {"name": "shown", "annotations": content()}
     fields = {name: content() for name in random.sample(("data", "stringData", "future"), 2)}
-    return json.dumps({"kind": "Secret", "metadata": metadata, **fields}).encode()
+    return json.dumps(
+        {"apiVersion": "v1", "kind": "Secret", "metadata": metadata, **fields}
+    ).encode()
 
 
 def protobuf_secret(random: Random) -> bytes:
@@ -40,7 +42,7 @@ def test_secret_of_any_shape_shows_its_content_only_on_request() -> None:
     for seed in seeds(200):
         random = Random(seed)
         value = random.choice((json_secret, protobuf_secret))(random)
-        kv, document = KeyValue(key=b"/elsewhere", value=value), decode(value)
+        document = decode(kv := KeyValue(key=b"/elsewhere", value=value))
         for text in (
             json.dumps(to_serializable(document, secrets=False)),
             str(flatten(document)),
@@ -54,18 +56,26 @@ def test_secret_of_any_shape_shows_its_content_only_on_request() -> None:
 
 def test_truncated_json_secret_is_hidden() -> None:
     kv = KeyValue(key=b"/elsewhere", value=json_secret(Random(SEED))[:-1])
-    assert is_hidden(kv)
+    assert is_secret(kv)
     assert TEXT not in Value(kv, reveal=False).render("kubernetes")
 
 
 def test_annotations_of_other_kinds_are_shown() -> None:
     pod = {"kind": "Pod", "metadata": {"annotations": {"note": "Secret"}}}
-    assert decode(json.dumps(pod).encode()) == pod
+    assert decode(KeyValue(value=json.dumps(pod).encode())) == pod
 
 
 def test_value_without_a_kind_is_hidden_by_a_secrets_key() -> None:
     for value in (b"packed " + TEXT.encode(), json.dumps({"data": TEXT}).encode(), b'["sesame"]'):
-        document = decode(value, b"/any/prefix/secrets/shop/db")
+        document = decode(KeyValue(key=b"/any/registry/secrets/shop/db", value=value))
         assert TEXT not in json.dumps(to_serializable(document, secrets=False))
         assert TEXT in json.dumps(to_serializable(document, secrets=True))
-        assert TEXT in json.dumps(decode(value, b"/registry/pods/shop/db"))
+        assert TEXT in json.dumps(decode(KeyValue(key=b"/app/secrets/db", value=value)))
+
+
+def test_json_of_an_application_is_neither_an_object_nor_a_secret() -> None:
+    manifest = {"apiVersion": "v1", "kind": "Invoice", "metadata": {"uid": "a1"}}
+    for document in (manifest, {"kind": "Secret", "title": "Santa"}):
+        kv = KeyValue(key=b"/app/a", value=json.dumps(document).encode())
+        assert (is_object(kv), is_secret(kv)) == (False, False)
+    assert is_object(KeyValue(key=b"/registry/a.b/invoices/a", value=json.dumps(manifest).encode()))

@@ -9,7 +9,7 @@ from kvorum.client import Client, op_put, prefix_range
 from kvorum.ops.keys.batches import Skip, Writer
 from kvorum.ops.keys.history_reader import History
 from kvorum.ops.keys.sealed import SealedFile, SealedKeys
-from kvorum.ops.keys.undelete import find_deleted_by, plan_undelete
+from kvorum.ops.keys.undelete import Selection, find_deleted, plan_undelete
 from tests.support.cluster import start_member
 from tests.support.ops_cli import FAILED, REFUSED, answer_of, kvorum
 from tests.support.users import member_with_users
@@ -84,7 +84,8 @@ async def test_concurrent_write_and_revocation_are_noticed_and_a_compaction_is_h
     await client.kv.put(NAMES[100], b"old", lease=lease)
     revision = await delete(client)
     with SealedFile() as file:
-        await find_deleted_by(History(client), KEYS, revision, found := SealedKeys(file))
+        selection = Selection(key=b"/a/", is_prefix=True, revisions=[range(revision, revision + 1)])
+        await find_deleted(History(client), selection, found := SealedKeys(file))
         batches = Writer(client).write(plan_undelete(client, found))
         await anext(batches)
         await client.leases.revoke(lease)
