@@ -3,11 +3,11 @@
     python -m bench.undo [MIB ...]
 
 A member of stock 3.6 has that much data, which compresses to a quarter, and the backup service
-stores it encrypted. Half of it is Pods, which an undo skips, and half ConfigMaps, which it must keep.
-A key and two namespaces are deleted, compacted, listed, and undeleted.
+stores it encrypted. Half of it is Pods, which an undo skips, and half ConfigMaps, which it must
+keep. A key and two namespaces are deleted, compacted, listed, and undeleted.
 
-Then the smallest store gets a day of generated segments, with 18 writes a second to Pods. They are searched
-and restored in the directory, and in an S3 bucket that answers each request after 30 ms.
+Then the smallest store gets a day of generated segments, with 18 writes a second to Pods. They are
+searched and restored in the directory, and in an S3 bucket that answers each request after 30 ms.
 """
 
 import asyncio

@@ -83,7 +83,7 @@ def test_usage_and_history_of_each_prefix_equal_the_model(site: Site) -> None:
 
 
 def test_kubernetes_grouping_names_resources_under_any_prefix(site: Site) -> None:
-    paths = "minions/a services/specs/a/b example.com/crons/a/b namespaces/a ranges/a"
+    paths = "minions/a services/specs/a/b example.com/crons/a/b namespaces/kube-system ranges/a"
     put_many(site, [f"/custom/{path}".encode() for path in paths.split()])
     rows = site.root.call("space", prefix="/custom/", by="kubernetes")["prefixes"]
     assert {row["name"]: row["prefix"].removeprefix("/custom/") for row in rows} == {

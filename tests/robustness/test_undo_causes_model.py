@@ -30,7 +30,7 @@ FOLDERS = {b"configmaps": "ConfigMap", b"secrets": "Secret", b"my.com/sheets": "
 
 
 class Plane:
-    """`objects` has each one's metadata. Secrets are encrypted, so they own, and hide their owner."""
+    """`objects` has each one's metadata. Secrets are encrypted, and hide their owner."""
 
     def __init__(self, calls, seed):
         self.calls, self.random, self.root = calls, Random(seed), b"/c%d/registry/" % seed

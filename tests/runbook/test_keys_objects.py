@@ -66,7 +66,8 @@ def test_doubt_is_refused_with_two_commands_and_each_does_what_it_says(site):
     refusal = site.keys("undelete", "", "--namespace=shop", code=REFUSED)
     assert (web in refusal.stderr, "churn" in refusal.stderr) == (True, False)
     both, alone = printed(refusal)
-    assert f"left out: {ROOT.decode()}{web}" in site.run(*alone).stderr
+    left = site.run(*alone)
+    assert (f"left out: {ROOT.decode()}{web}" in left.stderr, printed(left)) == (True, [both])
     assert (site.get(web), site.get(old)) == (None, None)
     assert "restart the controller manager" in site.run(*both).stderr
     assert site.get(web).mod_revision == site.get(old).mod_revision
@@ -145,6 +146,22 @@ def test_witness_for_another_lineage_must_have_the_backups_bytes(site, tmp_path)
     site.keys("undelete", "secrets/shop/login", *flags)
     site.store("secrets/shop/witness", kms(b"one") + delimited(b"\x1a", b"other bytes"))
     site.keys("undelete", "secrets/shop/login", *flags, code=REFUSED)
+
+
+def test_point_makes_no_cause_of_an_owner_that_was_never_deleted(site):
+    site.put("cronjobs/shop/a")
+    point = f"--to-revision={site.put('jobs/shop/a', owner='cronjobs/shop/a')}"
+    site.delete("jobs/shop/a")
+    assert site.keys("undelete", "cronjobs/", "--prefix", point).stdout == "nothing to change\n"
+
+
+def test_secret_that_returns_as_a_dependent_is_not_printed(site):
+    site.put("things/shop/a"), site.put("secrets/shop/a", owner="things/shop/a")
+    site.delete("things/shop/a", "secrets/shop/a")
+    done = site.keys("undelete", "things/shop/a", "--output=json")
+    values = [change["after"]["value"] for change in json.loads(done.stdout)["changes"]]
+    assert [bool(value) for value in values] == [True, False]
+    assert "secrets/shop/a  (hidden)" in done.stderr
 
 
 def test_skipped_check_restores_the_bytes(site):

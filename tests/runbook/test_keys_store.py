@@ -291,10 +291,6 @@ def test_manual_restores_from_backups(operator):
         calls.compact(calls.revision())
         operator.open("operate/restore-namespace.md", "Restore a Kubernetes namespace")
         operator.run_rest()
-        calls.delete_call(DeleteRangeRequest(key=b"/registry/secrets/shop/login"))  # as if cut off
-        flags = "--namespace=shop", f"--store={store}", f"--endpoints={target}"
-        assert answer_of("keys", "undelete", *flags)["created"] == 1
-        assert len(calls.get(b"/registry/", b"/registry0").kvs) == 4
 
         put_object(calls, b"namespaces/blog", "v1", "Namespace")
         put_object(calls, b"services/specs/blog/web", "v1", "Service")
@@ -305,6 +301,11 @@ def test_manual_restores_from_backups(operator):
         operator.open("operate/restore-namespace.md", "Objects in a namespace that still exists")
         assert f"--revision={first}-{first + 1} " in operator.pending[1].text
         operator.run_rest()
+
+        calls.delete_call(DeleteRangeRequest(key=b"/registry/secrets/shop/login"))  # as if cut off
+        flags = "--namespace=shop", f"--store={store}", f"--endpoints={target}"
+        assert answer_of("keys", "undelete", *flags)["created"] == 1
+        assert len(calls.get(b"/registry/", b"/registry0").kvs) == 7
 
 
 def put_object(calls, path, version, kind, owner="", **metadata):

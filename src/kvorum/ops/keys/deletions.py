@@ -11,6 +11,7 @@ from kvorum.ops.keys.kubernetes import (
     finished_at,
     is_object,
     is_terminating,
+    may_be_parent,
     owners_of,
     parse_object,
     root_of,
@@ -25,6 +26,8 @@ INCIDENT_MS: Final = 60_000
 """Deletions that are further apart have nothing to do with each other."""
 BUSY: Final = (b"events/", b"leases/", b"pods/")
 """These have most of a cluster's writes, so they are read only in a namespace that is named."""
+_AUTOMANAGED: Final = "kube-aggregator.kubernetes.io/automanaged"
+"""Marks the APIService that comes and goes with a definition."""
 _CHURN: Final = {
     *(b"events", b"leases", b"masterleases", b"peerserverleases", b"endpoints", b"ipaddresses"),
     *(b"certificatesigningrequests", b"volumeattachments"),
@@ -58,7 +61,8 @@ def _describe(kv: KeyValue, revision: int) -> Deletion:
     is_over = (expires and finished_at(document) is not None) or (
         resource == b"pods" and field_at(document, "status", "phase") in ("Succeeded", "Failed")
     )
-    is_churn = bool(kv.lease or owners or resource in _CHURN or is_over)
+    is_managed = owners or field_at(document, "metadata", "labels", _AUTOMANAGED)
+    is_churn = bool(kv.lease or is_managed or resource in _CHURN or is_over)
     is_marked = is_terminating(document)
     began = kv.mod_revision if is_marked else revision
     uid, created = uid_of(document), kv.create_revision
@@ -86,7 +90,7 @@ async def describe_deletions(history: History, deleted: Iterable[KeyAt]) -> list
             if deletion.is_cut:
                 deletion.began = kv.mod_revision
                 marked.append(deletion)
-    return sorted(lives.values(), key=lambda one: one.revision)
+    return sorted(lives.values(), key=lambda one: (one.revision, may_be_parent(one.key)))
 
 
 async def is_soon_after(history: History, earlier: int, later: int) -> bool:

@@ -87,6 +87,12 @@ async def plan_objects(history: History, selection: Selection, deleted: Iterable
         selected = [one for one in selected if not one.is_churn or may_be_parent(one.key)]
     if not selected:
         raise RefusedError("these revisions deleted only what belongs to an owner", SEE_DELETIONS)
+    if selection.point and not (selection.namespace or history.is_foreign):
+        live = await read_current(history.client, (one.key for one in selected))
+        lives = {(kv.key, kv.create_revision) for kv in live.values()}
+        # What has never been deleted has caused nothing.
+        if not (selected := [one for one in selected if (one.key, one.created) not in lives]):
+            return Undo(point=selection.point)
     for one in selected:
         is_unknown = one.is_cut or not (one.uid or selection.point)
         if is_unknown and may_be_parent(one.key) and not selection.is_prefix:

@@ -57,14 +57,18 @@ class Selection:
 
 
 async def plan_undelete(
-    client: Client, found: Iterable[KeyValue], *, without_lease: bool = False
+    client: Client,
+    found: Iterable[KeyValue],
+    *,
+    without_lease: bool = False,
+    names_newer: bool = True,
 ) -> AsyncGenerator[Planned]:
     """Plan to create those of the found keys that are missing."""
     leases = Leases(client, without_lease)
     async for change, skip in compare_live(client, found):
         if change.before is None:
             yield (change, skip) if skip else await leases.check(change)
-        elif change.after is not None and change.after.value != change.before.value:
+        elif names_newer and change.after and change.after.value != change.before.value:
             yield change, Skip.NEWER
 
 

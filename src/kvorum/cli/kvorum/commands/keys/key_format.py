@@ -39,10 +39,10 @@ def undo_command(operation: Operation, prefix: bytes, first: int, last: int) -> 
     return operation.command_line("keys", "rollback", *words)
 
 
-def same_command(operation: Operation, name: str, extra: str, without: str = "") -> str:
-    """Return the running command with one more flag."""
+def same_command(operation: Operation, name: str, extra: str) -> str:
+    """Return the running command with one more flag. --revision replaces a search."""
     call, flags = operation.call, []
-    for flag in sorted(set(call.flag_set.changed) - {*CONNECTION_FLAGS, without}):
+    for flag in sorted(set(call.flag_set.changed) - {*CONNECTION_FLAGS, "since", "revision"}):
         value = call.flag_set.values[flag]
         for one in value if isinstance(value, list | tuple) else [value]:
             flags.append(f"--{flag}" if one is True else f"--{flag}={one}")

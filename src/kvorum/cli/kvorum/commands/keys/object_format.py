@@ -35,7 +35,7 @@ VALUE_CHARS: Final = 200
 
 kubernetes_flag = flag("kubernetes", BOOL, False, "decode keys and values as Kubernetes objects")
 show_secrets_flag = flag(
-    "show-secrets", BOOL, False, "with --kubernetes: also show the data and annotations of Secrets"
+    "show-secrets", BOOL, False, "also show the data and annotations of Secrets"
 )
 
 
@@ -59,7 +59,7 @@ class ObjectFormatter:
     """Formats objects. The data of Secrets is hidden without --show-secrets."""
 
     def __init__(self, call: Context) -> None:
-        self._secrets = bool(call.flag_set.values.get("show-secrets"))
+        self.shows_secrets = bool(call.flag_set.values.get("show-secrets"))
 
     def difference(self, change: Difference) -> str:
         """Format an added, deleted or changed object."""
@@ -102,7 +102,7 @@ class ObjectFormatter:
                 problem = "it is encrypted, or not an object"
             elif has_unknown_fields(document):
                 problem = "it has fields that this release of Kvorum does not know"
-            elif is_secret(stored) and not self._secrets:
+            elif is_secret(stored) and not self.shows_secrets:
                 problem = "it is a Secret; see --show-secrets"
             else:
                 documents.append(f"---\n# {title}\n{as_yaml(manifest_of(document))}")
@@ -119,7 +119,7 @@ class ObjectFormatter:
             return None
         return {
             "key": format_key(kv.key),
-            "object": to_serializable(decode(kv), secrets=self._secrets),
+            "object": to_serializable(decode(kv), secrets=self.shows_secrets),
             "create_revision": kv.create_revision,
             "mod_revision": kv.mod_revision,
             "version": kv.version,
@@ -150,7 +150,7 @@ class ObjectFormatter:
 
     def _text(self, value: Any) -> str:
         if isinstance(value, Hidden):
-            return str(value.value) if self._secrets else repr(value)
+            return str(value.value) if self.shows_secrets else repr(value)
         return value if isinstance(value, str) else write_json(value)
 
 

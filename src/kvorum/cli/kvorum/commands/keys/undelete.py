@@ -114,13 +114,18 @@ async def _undelete(operation: Operation) -> None:
             if named and (restorer.adjusts or selection.namespace):
                 async with explaining_revisions(history, selection.keys, undo.point, 0):
                     undo = await plan_objects(history, selection, [(k, deleted[k]) for k in named])
-                _decide_doubts(operation, history, selection, undo)
+                if note := _decide_doubts(operation, history, selection, undo):
+                    restorer.report.note(note)
                 await _require_not_terminating(operation, selection)  # the search may be long
             await _report_search(operation, history, selection, restorer, undo.point, end)
             planned = plan_undelete(client, undo.values, without_lease=without_lease)
             await restorer.prepare(planned, undo.point)
             plain = (kv for kv in found if kv.key not in objects)
-            await restorer.write_keys(plan_undelete(client, plain, without_lease=without_lease))
+            # A search also finds each lock that was ever released and taken again.
+            names_newer = bool(selection.point or selection.revisions or history.named_revision)
+            await restorer.write_keys(
+                plan_undelete(client, plain, without_lease=without_lease, names_newer=names_newer)
+            )
             await restorer.write_objects()
     await _report_objects(operation, selection, restorer, undo)
     restorer.finish("restored", (Skip.NEWER,))
@@ -203,21 +208,15 @@ async def _select(
     return deleted, end or (since if is_cut else 0)
 
 
-def _decide_doubts(
-    operation: Operation, history: History, selection: Selection, undo: Undo
-) -> None:
-    """Refuse, unless the user has chosen revisions, a point or a file. Then only name them."""
-    chosen = [one.revision for one in undo.selected]
-    if undo.doubts and not (
-        selection.revisions or selection.point or history.named_revision + 1 in chosen
-    ):
-        everything = [*chosen, *(one.revision for one in undo.doubts)]
-        both, alone = (
-            same_command(
-                operation, "undelete", f"--revision={format_revisions(revisions)}", "since"
-            )
-            for revisions in (everything, chosen)
-        )
+def _decide_doubts(operation: Operation, history: History, selection: Selection, undo: Undo) -> str:
+    """Refuse, unless the user has chosen revisions, a point or a file. Then return a note."""
+    chosen, doubted = ([one.revision for one in some] for some in (undo.selected, undo.doubts))
+    both, alone = (
+        same_command(operation, "undelete", f"--revision={format_revisions(revisions)}")
+        for revisions in (chosen + doubted, chosen)
+    )
+    is_point = selection.point or history.named_revision + 1 in chosen
+    if doubted and not (selection.revisions or is_point):
         raise RefusedError(
             "these were deleted at about the same time, and would stay missing:"
             + "".join(f"\n  {one.revision}  {format_key(one.key)}" for one in undo.doubts),
@@ -225,6 +224,11 @@ def _decide_doubts(
         )
     for one in undo.doubts:
         undo.left_out[one.key] = f"revision {one.revision} deleted it, at about the same time"
+    return (
+        f"to restore those of about the same time too:\n  {both}"
+        if doubted and not is_point
+        else ""
+    )
 
 
 async def _report_search(
