@@ -9,6 +9,8 @@ from collections import Counter
 from itertools import count
 from random import Random
 
+import pytest
+
 from kvorum.client import Client, prefix_range
 from kvorum.ops.archive.opening import ArchiveRequest, open_archive
 from kvorum.ops.checks import Checks
@@ -131,6 +133,7 @@ class Plane:
                     assert not any(owner["uid"] in gone for owner in owners), change.key
 
 
+@pytest.mark.extended
 async def test_undo_gives_back_what_a_deletion_caused_or_names_a_doubt(tmp_path):
     counts = Counter()
     with start_member("stock3.6", "--unsafe-no-fsync") as server, Calls(server.target) as calls:

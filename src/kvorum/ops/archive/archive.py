@@ -35,8 +35,8 @@ from kvorum.storage.files import Row
 
 CHUNK_BYTES: Final = 1 << 18
 
-Change = tuple[int, bytes, bytes]
-"""A revision, a key, and its stored value, which is empty for a deletion."""
+Change = tuple[int, bytes, Place | None]
+"""A revision, a key, and where its value is kept; None for a deletion. Few values are ever read."""
 
 
 class Archive:
@@ -107,7 +107,7 @@ class Archive:
                 if key not in seen and is_in_range(key, keys):
                     seen.add(key)
                     if stored:
-                        found.add(parse(stored))
+                        found.add(parse(self._file.read_at(*stored)))
                     if not keys[1]:
                         break
             return found
@@ -126,7 +126,7 @@ class Archive:
             for revision, key, stored in self._chain_changes(backup, pending[-1][1]):
                 if key in revisions and revision <= revisions[key][-1]:
                     if stored:
-                        found.add(parse(stored))
+                        found.add(parse(self._file.read_at(*stored)))
                     del revisions[key][bisect_left(revisions[key], revision) :]
                     if not revisions[key]:
                         del revisions[key]
@@ -288,26 +288,32 @@ class Archive:
         """Store the selected rows of a file. A full backup has all keys of revision `whole_at`."""
         is_selected, witnesses = self._is_selected, self._witnesses
         unseen = {key for key, kv in witnesses.items() if kv.mod_revision <= whole_at}
-        places, changes, size_bytes, count = [], [], 0, 0
+        places, count, values = [], 0, bytearray()
+        changes: list[Change] = []
         for rows in chunks:
             for row, stored in rows:
                 key = key_of(stored)
                 if key in witnesses:
                     self._compare(witnesses[key], main_of(row), stored, unseen)
                 if key and is_selected(key):  # the row of a restore's bump has no key
-                    changes.append((main_of(row), key, b"" if is_tombstone(row) else stored))
-                    size_bytes += len(stored)
-            if size_bytes >= CHUNK_BYTES:
-                places.append(self._file.append(marshal.dumps(changes)))
-                changes, size_bytes = [], 0
+                    place = self._file.size_bytes + len(values), len(stored)
+                    changes.append((main_of(row), key, None if is_tombstone(row) else place))
+                    values += stored
+            if len(values) >= CHUNK_BYTES:
+                places.append(self._append(values, changes))
+                changes, values = [], bytearray()
             count += len(rows)
             if whole_at and monotonic() - self._reported_s >= REPORT_INTERVAL_S:
                 self._report_slowly(f"  read {count} rows")
         if unseen:
             raise self._mismatch(witnesses[min(unseen)].mod_revision)
         if changes:
-            places.append(self._file.append(marshal.dumps(changes)))
+            places.append(self._append(values, changes))
         return tuple(places)
+
+    def _append(self, values: bytearray, changes: list[Change]) -> Place:
+        self._file.append(values)
+        return self._file.append(marshal.dumps(changes))
 
     def _kept(self, places: Sequence[Place]) -> Iterator[Change]:
         for place in reversed(places):

@@ -34,7 +34,7 @@ class SealedFile:
         self.size_bytes = self._position = 0
         self._was_read = False
 
-    def append(self, data: bytes) -> Place:
+    def append(self, data: bytes | bytearray) -> Place:
         try:
             if self._was_read:  # a seek flushes, which would cost a system call for each key
                 self._file.seek(self.size_bytes)
