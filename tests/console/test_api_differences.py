@@ -120,18 +120,19 @@ def test_history_shows_a_change_of_white_space(site: Site) -> None:
 
 
 def test_no_format_changes_a_number_or_drops_a_name(site: Site) -> None:
-    order = '{"kind":"order","metadata":{%s},"total":19.90,"id":1e3,"id":1234567890.1234567%s}'
-    for metadata, best in (("", "json"), ('"uid":"1"', "kubernetes")):
-        values = order % (metadata, "01"), order % (metadata, "55")
-        site.etcd.put(KEY, values[0])
-        formats = site.root.call("value", key=KEY)["formats"]
+    order = '{"apiVersion":"v1","kind":"order","metadata":{},'
+    order += '"total":19.90,"id":1e3,"id":1234567890.1234567%s}'
+    for key, best in ((KEY, "json"), ("/kubernetes.io/a.b/orders/one", "kubernetes")):
+        values = order % "01", order % "55"
+        site.etcd.put(key, values[0])
+        formats = site.root.call("value", key=key)["formats"]
         assert formats[0] == best
         for form in formats[:-1]:
-            text = site.root.call("value", key=KEY, format=form)["text"]
+            text = site.root.call("value", key=key, format=form)["text"]
             assert all(number in text for number in ("19.90", "1e3", "0.123456701")), form
-        rows = site.root.call("conflict", key=KEY, value=values[1])["rows"]
+        rows = site.root.call("conflict", key=key, value=values[1])["rows"]
         assert ["123456755" in row[2][1] for row in rows if row[0]] == [True]
-        changes = versions_of(site, KEY, values[0], values[0].replace("1e3", "1E3"))[-1]["changes"]
+        changes = versions_of(site, key, values[0], values[0].replace("1e3", "1E3"))[-1]["changes"]
         assert changes == ["id: 1e3 → 1E3"]
 
 

@@ -426,7 +426,7 @@ def test_history_of_a_secret_says_that_hidden_data_changed_and_offers_no_restore
         site.etcd.put(key, json.dumps(SECRET | {"data": {"password": password}}))
     tab.open(site.root, "keys", key=key, tab="history")
     tab.sees(".empty", "Only hidden data differs.")
-    tab.sees(".note", "the flag --kubernetes")
+    tab.sees(".note", "kvorum keys undelete")
     tab.lists(".versions button", [])
     site.etcd.delete(key)
 

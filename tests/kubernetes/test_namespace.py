@@ -6,6 +6,7 @@ test looks at one rule. There is no kubelet, so a workload works if its controll
 
 import base64
 import json
+import re
 import time
 from dataclasses import dataclass, field
 from typing import Any
@@ -63,6 +64,8 @@ class Site:
     """By path, of the objects that must return."""
     plan: Any = None
     done: Any = None
+    leave: str = ""
+    """The flag that leaves out what was deleted on purpose."""
 
     def create(self, namespace: str, resource: str, name: str, body: Any = (), **metadata: Any):
         document = {**dict(body), "metadata": {"name": name, **metadata}}
@@ -180,9 +183,12 @@ def site(tmp_path_factory: pytest.TempPathFactory):
                 fill_shop(site)
                 api.delete("/api/v1/namespaces/shop")
                 site.compact()
-                site.plan = site.undelete("shop", "--dry-run")
+                doubt = site.undelete("shop", code=REFUSED).stderr
+                assert "/registry/configmaps/shop/obsolete" in doubt
+                site.leave = re.findall(r"--revision=\d+ ", doubt)[-1].strip()
+                site.plan = site.undelete("shop", site.leave, "--dry-run")
                 assert api.get("/api/v1/namespaces/shop") is None
-                site.done = site.undelete("shop")
+                site.done = site.undelete("shop", site.leave)
                 yield site
         finally:
             api.stop()
@@ -199,7 +205,7 @@ def test_namespace_works_a_minute_after_its_undelete(site: Site) -> None:
     assert site.items("shop", "configmaps")["settings"]["data"] == {"a": "1"}
     assert [*site.items("shop", "configmaps")] == ["settings"]
     assert site.api.get("/api/v1/namespaces/shop")["status"] == {"phase": "Active"}
-    assert site.undelete("shop").stdout.startswith(("0 created", "nothing to change"))
+    assert site.undelete("shop", site.leave).stdout.startswith(("0 created", "nothing to change"))
 
 
 def test_owners_come_first_so_that_no_replica_set_is_collected(site: Site) -> None:

@@ -95,7 +95,7 @@ def test_each_command_names_the_flag_for_a_compacted_revision(site):
         "undelete /a/0 --revision=13",
         "rollback /a/ --to-revision=12",
         "rollback /a/ --to-revision=12 --no-delete",
-        "rollback /a/ --to-time=2026-01-01",
+        "rollback /a/ --to-time=2026-01-01T00:00Z",
         "diff /a/ --from-revision=12",
         "history /a/0 --to-revision=12",
     ):
@@ -127,13 +127,15 @@ def test_history_shows_times_that_the_other_commands_take(site):
         answer_of("keys", "diff", "/a/", f"--from-time={begun}", *site.flags())["from_revision"]
         == 11
     )
-    assert "Nearest: --from-time=" in site.refusal("diff", "/a/", "--from-time=2020-01-01")
+    assert "Nearest: --from-time=" in site.refusal("diff", "/a/", "--from-time=2020-01-01T00:00Z")
 
 
 def test_snapshot_file_is_used_across_the_gap_after_it(site):
     assert site.restored("/a/0", store=site.snapshot) == [2]
     assert site.restored("/a/", "--prefix", store=site.snapshot) == [*range(2, 12)]
-    timed = kvorum("keys", "diff", "/a/", "--from-time=2026-01-01", *site.flags(site.snapshot))
+    timed = kvorum(
+        "keys", "diff", "/a/", "--from-time=2026-01-01T00:00Z", *site.flags(site.snapshot)
+    )
     assert (timed.returncode, "has no times" in timed.stderr) == (WRONG_USE, True)
 
 
