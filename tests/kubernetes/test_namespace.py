@@ -101,6 +101,12 @@ class Site:
         assert done.returncode == code, done.stderr
         return done
 
+    def leaving(self, namespace: str, name: str) -> str:
+        """Return the flag that the refusal gives to leave a ConfigMap deleted."""
+        doubt = self.undelete(namespace, code=REFUSED).stderr
+        assert f"/registry/configmaps/{namespace}/{name}" in doubt
+        return str(re.findall(r"--revision=[\d,-]+", doubt)[-1])
+
     def missing(self) -> list[str]:
         current = {path: (self.api.get(path) or {}).get("metadata", {}) for path in self.uids}
         return [
@@ -183,9 +189,7 @@ def site(tmp_path_factory: pytest.TempPathFactory):
                 fill_shop(site)
                 api.delete("/api/v1/namespaces/shop")
                 site.compact()
-                doubt = site.undelete("shop", code=REFUSED).stderr
-                assert "/registry/configmaps/shop/obsolete" in doubt
-                site.leave = re.findall(r"--revision=\d+ ", doubt)[-1].strip()
+                site.leave = site.leaving("shop", "obsolete")
                 site.plan = site.undelete("shop", site.leave, "--dry-run")
                 assert api.get("/api/v1/namespaces/shop") is None
                 site.done = site.undelete("shop", site.leave)
@@ -237,7 +241,8 @@ def test_owners_come_first_so_that_no_replica_set_is_collected(site: Site) -> No
 def test_controllers_make_pods_and_endpoints_again(site: Site) -> None:
     lines = [line for line in site.plan.stderr.splitlines() if line.startswith("left out: /")]
     left_out = [line.split()[2].removeprefix("/registry/").partition("/shop/")[0] for line in lines]
-    assert set(left_out) == {"pods", "leases", "endpointslices", "services/endpoints"}
+    assert set(left_out) == {"pods", "leases", "endpointslices", "services/endpoints", "configmaps"}
+    assert left_out.count("configmaps") == 1  # the obsolete one
     assert (left_out.count("pods"), left_out.count("services/endpoints")) == (DEPLOYMENTS + 2, 1)
     assert " Events\n" in site.plan.stderr
     assert "+ /registry/events/" not in site.done.stderr
@@ -345,7 +350,7 @@ def test_namespace_that_was_created_again_keeps_what_it_has(site: Site) -> None:
     api.create_namespace("again")
     uid = api.get(again)["metadata"]["uid"]
     site.create("again", "configmaps", "both", {"data": {"from": "after"}})
-    site.undelete("again")  # from the cluster's own history
+    site.undelete("again", site.leaving("again", "leaving"))  # from the cluster's own history
     found = {name: one.get("data") for name, one in site.items("again", "configmaps").items()}
     assert found == {"both": {"from": "after"}, "old": {"from": "before"}, "held": None}
     assert api.get(again)["metadata"]["uid"] == uid
