@@ -17,11 +17,11 @@ from operator import itemgetter
 from time import monotonic
 from typing import Final, Self
 
-from kvorum.datadir.incremental import KEY_KIND, TIME_KIND, read_changes
+from kvorum.datadir.incremental import KEY_KIND, TIME_KIND, Record, read_changes
 from kvorum.errors import CorruptionError
 from kvorum.mvcc.keyvalue import key_of, parse
 from kvorum.mvcc.revision import is_tombstone, main_of
-from kvorum.ops.archive.sources import SnapshotFile, Source, Unpacked, damaged_error
+from kvorum.ops.archive.sources import SnapshotFile, Source, damaged_error
 from kvorum.ops.backup.catalog.layout import Backup, Segment, format_time
 from kvorum.ops.backup.catalog.recent import CHAINS
 from kvorum.ops.errors import ProgressCallback, RefusedError
@@ -198,9 +198,7 @@ class Archive:
                     (unpacked,) = self._source.segments(backup, [segment])
                 except CorruptionError as error:
                     raise self._damaged_segment(error, backup, segment) from None
-                for time_ms, row, _ in _timed_rows(unpacked):
-                    if main_of(row) == revision:
-                        return time_ms
+                return dict(_times_in(read_changes(unpacked))).get(revision, 0)
         return 0
 
     def _before(self, revision: int) -> Iterator[Backup]:
@@ -261,13 +259,16 @@ class Archive:
             for segment in segments:
                 if segment.first not in places:
                     try:
-                        timed = list(_timed_rows(next(fetched)))
+                        records = list(read_changes(next(fetched)))
                     except CorruptionError as error:
                         raise self._damaged_segment(error, backup, segment) from None
-                    places[segment.first] = self._keep([[one[1:] for one in timed]], 0)
-                    for time_ms, row, stored in timed:
-                        if is_tombstone(row) and self._is_selected(key_of(stored)):
-                            self._times[main_of(row)] = time_ms
+                    rows = [(row, stored) for kind, row, stored in records if kind == KEY_KIND]
+                    places[segment.first] = self._keep([rows], 0)
+                    deleted = {
+                        at for at, _, place in self._kept(places[segment.first]) if not place
+                    }
+                    if deleted:
+                        self._times |= {at: ms for at, ms in _times_in(records) if at in deleted}
                     self._report_slowly(f"  read back to {format_time(segment.begin_ms)}")
                 kept = self._kept(places[segment.first])
                 yield from (change for change in kept if since < change[0] <= until)
@@ -343,13 +344,14 @@ class Archive:
             self._reported_s = monotonic()
 
 
-def _timed_rows(segment: Unpacked) -> Iterator[tuple[int, bytes, bytes]]:
+def _times_in(records: Iterable[Record]) -> Iterator[tuple[int, int]]:
+    """Yield a segment's revisions with their times."""
     time_ms = 0
-    for kind, row, stored in read_changes(segment):
+    for kind, row, _ in records:
         if kind == TIME_KIND:
             time_ms = decode_u64(row)
         elif kind == KEY_KIND:
-            yield time_ms, row, stored
+            yield main_of(row), time_ms
 
 
 class _DamagedError(RefusedError):

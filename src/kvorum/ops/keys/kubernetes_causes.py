@@ -118,9 +118,11 @@ async def _read_others(
     else:
         since = await oldest_revision(history.client, (selected[0].key, b""))
         since = 0 if since > point or history.is_foreign else since
-    deleted = []
+    # What another history still has at its end was not deleted with anything.
+    end = history.named_revision if history.is_foreign and not selection.point else 0
+    deleted, until = [], end if selected[-1].revision <= end else 0
     for root in {root_of(one.key) for one in selected}:
-        async for one in history.deletions(prefix_range(root), min(since, point)):
+        async for one in history.deletions(prefix_range(root), min(since, point), until):
             if isinstance(one, Gap) and one.high <= point:
                 break
             if not isinstance(one, Gap) and is_followed(selection, root, one[0]):
