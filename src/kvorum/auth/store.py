@@ -9,7 +9,8 @@ Source: responses, Raft entries and rows of stock 3.4.23, 3.5.1 and 3.6.
 
 import re
 from binascii import a2b_base64
-from collections.abc import Callable
+from collections.abc import Callable, Generator
+from contextlib import suppress
 from typing import Final, final
 
 from google.protobuf.message import DecodeError as ProtobufDecodeError
@@ -37,7 +38,6 @@ from kvorum.errors import (
 )
 from kvorum.golang.sort import go_sorted
 from kvorum.proto.auth_pb2 import Permission, Role, User
-from kvorum.storage.bbolt.pages import ADVICE
 from kvorum.storage.buckets import (
     AUTH,
     AUTH_ENABLED,
@@ -48,6 +48,7 @@ from kvorum.storage.buckets import (
     decode_u64,
     encode_u64,
 )
+from kvorum.storage.damage import ADVICE, DamageError
 lazy from kvorum.proto.raft_auth_pb2 import (
     AuthRoleAddRequest,
     AuthRoleDeleteRequest,
@@ -221,13 +222,25 @@ class AuthStore:
             permissions, is_root=ROOT in names, orders_by_end=self._orders_by_end()
         )
 
+    def read_all(self) -> Generator[None]:
+        """Parse every user and role, in steps. The backend reports those that are damaged."""
+        yield from self._read_all(AUTH_USERS, User)
+        yield from self._read_all(AUTH_ROLES, Role)
+
+    def _read_all[Row: (User, Role)](self, bucket: Bucket, kind: type[Row]) -> Generator[None]:
+        with suppress(CorruptionError):
+            for rows in self._backend.scan(bucket, chunk_rows=100):
+                for _, row in rows:
+                    self._parsed(kind, row)
+                yield
+
     def _parsed[Row: (User, Role)](self, kind: type[Row], row: bytes) -> Row:
         """Parse a row, which may have no checksum. Raises CorruptionError."""
         try:
             return kind.FromString(row)
         except ProtobufDecodeError:
             reason = f"a row is not a valid {kind.__name__}"
-            error = CorruptionError(self._backend.path, None, reason, ADVICE)
+            error = DamageError(self._backend.path, None, reason, ADVICE)
             self._backend.on_damage(error)
             raise error from None
 

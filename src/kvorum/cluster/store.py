@@ -26,9 +26,9 @@ from kvorum.storage.buckets import (
     Bucket,
     member_key,
 )
+from kvorum.storage.damage import ADVICE, DamageError
 
 REMOVED_VALUE = b"removed"
-_ADVICE = "restore the member from a snapshot, or remove it and add it again"
 _FIRST, _LAST = b"", b"\xff"  # member keys are hex digits
 
 
@@ -163,4 +163,4 @@ class MembershipStore(MembershipReader):
 
 def _damaged(bucket: Bucket, key: bytes, reason: str) -> CorruptionError:
     where = f"database, bucket {bucket.name.decode()}, key {key.decode(errors='replace')}"
-    return CorruptionError(where, None, reason, _ADVICE)
+    return DamageError(where, None, reason, ADVICE)

@@ -15,6 +15,7 @@ from kvorum.errors import CorruptionError
 from kvorum.proto.lease_pb2 import Lease as StoredLease
 from kvorum.proto.wire import varint
 from kvorum.storage.buckets import lease_key
+from kvorum.storage.damage import ADVICE, DamageError
 
 TTL_S_MAX: Final = 9_000_000_000
 """The largest TTL that is granted. Source: etcd server/lease, MaxLeaseTTL."""
@@ -125,9 +126,9 @@ def decode(key: bytes, value: bytes, *, min_ttl_s: int) -> Lease:
 
 
 def _bad_row(key: bytes, reason: str) -> CorruptionError:
-    return CorruptionError(
+    return DamageError(
         "bucket lease",
         None,
         f"the row {key.hex()}: {reason}",
-        "restore this member from a snapshot or from its peers",
+        ADVICE,
     )

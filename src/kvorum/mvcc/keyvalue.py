@@ -12,9 +12,10 @@ from typing import Final
 
 from google.protobuf.message import DecodeError as ProtobufDecodeError
 
-from kvorum.errors import CorruptionError, DecodeError
+from kvorum.errors import DecodeError
 from kvorum.proto.kv_pb2 import KeyValue
 from kvorum.proto.wire import read_varint, to_signed, varint
+from kvorum.storage.damage import ADVICE, DamageError
 
 _SHORT_HEADS: Final = [b"\x0a" + varint(size) for size in range(256)]
 """The tag and length before a key, by its size."""
@@ -64,11 +65,11 @@ def parse(stored: bytes) -> KeyValue:
     try:
         return KeyValue.FromString(stored)
     except ProtobufDecodeError:
-        raise CorruptionError(
+        raise DamageError(
             "bucket key",
             None,
             f"a row is not a KeyValue; it starts with {stored[:40].hex()}",
-            "restore this member from a snapshot or from its peers",
+            ADVICE,
         ) from None
 
 

@@ -20,6 +20,7 @@ from kvorum.durable import discard
 from kvorum.logs.logger import Logger
 from kvorum.mvcc.index import KeyIndex
 from kvorum.mvcc.keyvalue import parse
+from kvorum.mvcc.lost_rows import mark_lost_rows
 from kvorum.mvcc.packed import CHUNK_KEYS_MAX, Chunk
 from kvorum.mvcc.record import CREATE_AT, MARK_AT, is_alive
 from kvorum.mvcc.revision import (
@@ -112,7 +113,9 @@ def _read_behind(backend: Backend, rules: Rules, path: Path) -> StoredIndex:
     made_up_rows = rows - saved.rows + len(removed)
     rows -= len(removed)
     pending = removed if scheduled > finished else []
-    if not rows <= backend.count(KEY) <= rows + len(pending):
+    # Only this index knows the rows of a lost write. A new one would serve their keys' old values.
+    has_lost_rows = backend.count(KEY) < rows and sum(mark_lost_rows(index, backend)) > 0
+    if not (has_lost_rows or rows <= backend.count(KEY) <= rows + len(pending)):
         raise UnfitIndexError(f"the saved index implies {rows} rows, unlike the database")
     return StoredIndex(
         index,

@@ -8,7 +8,7 @@ Source: docs/facts/disk.md, "Revisions".
 
 from typing import Final
 
-from kvorum.errors import CorruptionError
+from kvorum.storage.damage import ADVICE, DamageError
 
 TOMBSTONE_MARK: Final = b"t"
 _SEPARATOR: Final = ord("_")
@@ -70,9 +70,9 @@ def check_row(row: bytes) -> None:
     has_size = len(row) == PUT_ROW_BYTES or row[PUT_ROW_BYTES:] == TOMBSTONE_MARK
     # Neither revision is negative.
     if not (has_size and row[0] < 0x80 and row[8] == _SEPARATOR and row[9] < 0x80):
-        raise CorruptionError(
+        raise DamageError(
             "bucket key",
             None,
             f"{row.hex()} is not a revision",
-            "restore this member from a snapshot or from its peers",
+            ADVICE,
         )

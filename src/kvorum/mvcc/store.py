@@ -18,7 +18,7 @@ from time import monotonic
 from typing import Protocol
 
 from kvorum.clock import let_threads_run
-from kvorum.errors import CompactedError, CorruptionError, FutureRevisionError
+from kvorum.errors import CompactedError, FutureRevisionError
 from kvorum.histogram import Histogram, doubling
 from kvorum.mvcc.compaction import Compaction
 from kvorum.mvcc.compaction_hash import CompactionHashes, CompactionHashing
@@ -32,7 +32,6 @@ from kvorum.mvcc.version_compat import V3_6, Rules
 from kvorum.mvcc.work import value_work
 from kvorum.mvcc.write import WriteTxn
 from kvorum.storage.backend import Backend
-from kvorum.storage.bbolt.pages import ADVICE
 from kvorum.storage.buckets import KEY, META, SCHEDULED_COMPACT_REV
 
 FIRST_REVISION = 1
@@ -212,7 +211,7 @@ class Store:
         let_threads_run()  # one transaction may read a large value 100,000 times
         stored = self.backend.get(KEY, row)
         if stored is None:
-            raise self._lost_row(row)
+            raise self.backend.mark_lost(row)
         self.work += value_work(1, len(stored))
         return stored
 
@@ -250,14 +249,9 @@ class Store:
         while len(values) < len(rows):
             left = rows[len(values) :]
             if not (more := self.backend.revisions_within(left, sys.maxsize)):
-                raise self._lost_row(left[0])
+                raise self.backend.mark_lost(left[0])
             values += more
         return values
-
-    def _lost_row(self, row: bytes) -> CorruptionError:
-        error = CorruptionError(self.backend.path, None, f"the row {row.hex()} is missing", ADVICE)
-        self.backend.on_damage(error)
-        return error
 
     def kv_at(self, key: bytes, revision: int) -> bytes | None:
         """Return a key's encoded KeyValue at `revision`, or None if it did not exist.

@@ -18,11 +18,13 @@ class Batch:
     `sorted_keys` relies on.
     """
 
-    __slots__ = ("_sorted_keys", "preludes", "rows", "stamp")
+    __slots__ = ("_sorted_keys", "lost", "preludes", "rows", "stamp")
 
     def __init__(self) -> None:
         self.rows: list[Rows] = [{} for _ in BUCKETS]
         self._sorted_keys: list[list[bytes]] = [[] for _ in BUCKETS]
+        self.lost: set[bytes] = set()
+        """Rows of the bucket `key` that the file lacks; see `Backend.mark_lost`."""
         self.stamp: bytes | None = None
         """The file's new stamp, if it changes."""
         self.preludes: list[Callable[[], None]] = []

@@ -7,6 +7,7 @@ from random import Random
 import pytest
 
 from kvorum.datadir.rescue import rescue_database
+from kvorum.errors import CorruptionError
 from kvorum.mvcc import saved_index
 from kvorum.mvcc.keyvalue import parse
 from kvorum.mvcc.store import Store
@@ -15,6 +16,7 @@ from kvorum.proto.auth_pb2 import User
 from kvorum.storage import buckets
 from kvorum.storage.backend import Backend
 from tests.support.seeds import seeds
+from tests.support.storage.bbolt import forge
 from tests.support.storage.bbolt.damage import DAMAGES, flip_after, overwrite, places_of
 from tests.support.storage.bbolt.model import contents_in
 
@@ -154,3 +156,32 @@ def test_keys_of_a_lost_lease_are_left_out_and_no_entry_is_applied_twice(tmp_pat
     assert contents[b"meta"][buckets.CONSISTENT_INDEX] == buckets.encode_u64(77)
     for text in (f"the lease {LEASE_ID:x}", "the key 'leased'", "that only the WAL has"):
         assert text in report
+
+
+@pytest.mark.parametrize("has_checksums", [True, False])
+@pytest.mark.parametrize("kept", [0, 5, 8])
+def test_leaf_that_bbolt_surgery_has_cut_keeps_its_other_rows(tmp_path, kept, has_checksums):
+    """`clear-page` and `clear-page-elements` up to the last row only lower the count."""
+    with closing(Backend.open(path := tmp_path / "db", fsync=False)) as backend:
+        store = Store(backend, AnyLease())
+        for number in range(9):
+            put_fast(store, b"key%d" % number, b"x" * 200)
+    if not has_checksums:
+        path.write_bytes(forge.without_checksums(path.read_bytes()))
+    (leaf,) = [one for one in places_of(path) if one.bucket == b"key"]
+    overwrite(path, leaf.start + 10, kept.to_bytes(2, "little"))
+    with pytest.raises(CorruptionError, match="`bbolt compact`"):
+        Backend.open(path)
+    contents, report = rescue(path)
+    assert [*keys_in(contents)] == [b"key%d" % number for number in range(kept)]
+    assert "unknown keys" in report
+
+
+def test_row_that_is_marked_as_lost_is_reported(tmp_path):
+    with closing(Backend.open(path := tmp_path / "db", fsync=False)) as backend:
+        store = Store(backend, AnyLease())
+        for key in (b"a", b"b", b"c"):
+            put_fast(store, key, b"value")
+        backend.mark_lost(store.index.row_at(b"b", store.revision))
+    contents, report = rescue(path)
+    assert ([*keys_in(contents)], "revisions 3 to 3" in report) == ([b"a", b"c"], True), report

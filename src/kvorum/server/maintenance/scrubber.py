@@ -1,30 +1,33 @@
-"""The scrub: reads the whole database in the background, to find damage before a client does.
+"""The scrub: reads the whole database from the disk, to find damage before a client does.
 
 It also gives checksums to the leaves that lack them. For that it puts one row of such a leaf again,
 unchanged, and an ordinary commit then writes the leaf anew.
 """
 
 import asyncio
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Generator
 from contextlib import suppress
 from typing import Final
 
 from kvorum.clock import monotonic_s, unix_ms
 from kvorum.errors import CorruptionError, StoppedError
 from kvorum.logs.logger import Logger
+from kvorum.mvcc.lost_rows import mark_lost_rows
+from kvorum.mvcc.store import Store
 from kvorum.server.interfaces.metrics import Values
 from kvorum.server.maintenance.damage import Damage
+from kvorum.server.scheduling.steps import run_steps
 from kvorum.server.scheduling.time_budget import Background, next_turn
-from kvorum.storage.backend import Backend
+from kvorum.storage.bbolt.scrub import scrub_step
 from kvorum.storage.buckets import BUCKETS, Bucket
 
 START_DELAY_S: Final = 5.0
 """The clients that reconnect after a start go first."""
 INTERVAL_S: Final = 24 * 3600.0
 POLL_S: Final = 1.0
-PAUSE_FACTOR: Final = 9
-PAUSE_S_MAX: Final = 0.1
-"""The pause after a step, as a multiple of its time. It leaves the core and the disk to others."""
+READS_PER_S: Final = 100
+BYTES_PER_S: Final = 8 << 20
+"""What a small cloud disk can spare beside the WAL's fsyncs."""
 COMMIT_BYTES_MAX: Final = 512 * 1024
 COMMIT_SHARE: Final = 64
 """What it adds to one commit, also as a share of the file, which may grow by twice as much."""
@@ -38,6 +41,7 @@ class Scrubber:
 
     Args:
         quota_bytes: 0 if there is none.
+        read_users: parses every user and role, in steps. The backend reports their damage.
         may_write: returns False during NOSPACE, and after Raft has stopped.
         wait_committed: waits until all that was put is committed.
         failed: called with a fatal error.
@@ -45,18 +49,21 @@ class Scrubber:
 
     def __init__(
         self,
-        backend: Backend,
+        store: Store,
         damage: Damage,
         quota_bytes: int,
         *,
+        read_users: Callable[[], Generator[None]],
         may_write: Callable[[], bool],
         wait_committed: Callable[[], Awaitable[None]],
         failed: Callable[[BaseException], None],
         log: Logger,
     ) -> None:
-        self._backend = backend
+        self._store = store
+        self._backend = store.backend
         self._damage = damage
         self._quota_bytes = quota_bytes
+        self._read_users = read_users
         self._may_write = may_write
         self._wait_committed = wait_committed
         self._failed = failed
@@ -99,7 +106,7 @@ class Scrubber:
             self._failed(error)
 
     def _is_due(self, ended_s: float) -> bool:
-        # A compaction, a write or a leader's snapshot may have taken the damage away.
+        # A compaction, a write or a defragmentation may have taken the damage away.
         if self._damage.is_known or (self._backend.unchecked_leaves and self._has_room()):
             return True
         return monotonic_s() >= ended_s + INTERVAL_S
@@ -114,32 +121,51 @@ class Scrubber:
     async def scrub(self) -> None:
         """Check every page of every bucket once."""
         reports_count = self._damage.reports_count
+        if self._damage.is_known:
+            await self._mark_lost_rows()
         for bucket in BUCKETS:
             start: bytes | None = b""
             while start is not None:
                 start = await self._step(bucket, start)
+        await run_steps(self._read_users(), Background.SCRUB)
         await self._commit()
         self._ended_unix_s = unix_ms() / 1000
         if self._damage.reports_count == reports_count:
             self._damage.end()
 
+    async def _mark_lost_rows(self) -> None:
+        """Mark all rows of a lost write, of which a read may have missed only one."""
+        index = self._store.index
+        for _ in mark_lost_rows(index, self._backend):
+            await next_turn(Background.SCRUB)
+            if self._store.index is not index:
+                return  # a leader's snapshot has come
+
     async def _step(self, bucket: Bucket, start: bytes) -> bytes | None:
         """Take a step and pause. Returns where the next one starts."""
-        await next_turn(Background.SCRUB)
-        backend, started_s = self._backend, monotonic_s()
-        scrubbed = backend.scrub(bucket, start)
+        view = self._backend.open_view()
+        step = asyncio.get_running_loop().run_in_executor(None, scrub_step, view, bucket, start)
+        step.add_done_callback(lambda _: view.release())
+        scrubbed = await asyncio.shield(step)
         for error in scrubbed.errors:
             self._damage.report(error)
-        for key, size_bytes in scrubbed.unchecked if self._has_room() else ():
-            if self._added_bytes >= min(COMMIT_BYTES_MAX, backend.size() // COMMIT_SHARE):
-                await self._commit()
-                return key
+        for key, size_bytes in scrubbed.unchecked:
+            await self._add_checksums(bucket, key, size_bytes)
+        await asyncio.sleep(
+            max(scrubbed.reads_count / READS_PER_S, scrubbed.read_bytes / BYTES_PER_S)
+        )
+        return scrubbed.next_key
+
+    async def _add_checksums(self, bucket: Bucket, key: bytes, size_bytes: int) -> None:
+        """Have the next commit write the leaf of `key` anew, if there is room."""
+        backend = self._backend
+        if self._added_bytes >= min(COMMIT_BYTES_MAX, backend.size() // COMMIT_SHARE):
+            await self._commit()
+        if self._has_room():
             with suppress(CorruptionError):
                 if (value := backend.get(bucket, key)) is not None:  # else a commit is due anyway
                     backend.put(bucket, key, value)
             self._added_bytes += size_bytes
-        await asyncio.sleep(min(PAUSE_FACTOR * (monotonic_s() - started_s), PAUSE_S_MAX))
-        return scrubbed.next_key
 
     async def _commit(self) -> None:
         if self._added_bytes:

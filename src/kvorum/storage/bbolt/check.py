@@ -21,18 +21,19 @@ from kvorum.storage.bbolt.pages import (
     BadPage,
     Page,
     Pages,
+    Place,
     branch_children,
     bucket_of,
-    check_range,
     leaf_rows,
+    places_below,
 )
-from kvorum.storage.bbolt.tree import DEPTH_MAX
 
 PROBLEMS_MAX: Final = 100_000
 """Further problems are not listed: a line takes more memory than its page's state."""
 
 _REACHABLE: Final = 1
 _FREE: Final = 2
+_MET: Final = bytes([_REACHABLE])
 _ID = Struct("<Q")
 
 
@@ -103,21 +104,22 @@ class _Check:
     def tree(self, root: int, element_flag: int, bucket: bytes) -> list[tuple[bytes, bytes]]:
         """Check a tree. Returns its rows if they are buckets, which are few."""
         found: list[tuple[bytes, bytes]] = []
-        stack: list[tuple[int, bytes, bytes | None, int]] = [(root, b"", None, 0)]
+        stack: list[Place] = [(root, b"", None, 0)]
         while stack:
-            page_id, low, high, depth = stack.pop()
+            page_id, low, high, _ = place = stack.pop()
+            if page_id >= FIRST_DATA_PAGE and self._states[page_id : page_id + 1] == _MET:
+                self._report(page_id, "multiple references")  # so it is out of bounds as well
+                continue
             try:
-                kind, page = self._pages.read(page_id)
+                kind, page = self._pages.read(page_id, low, high)
                 if not self._reach(page_id, page):
                     continue
                 if kind == BRANCH:
-                    stack += self._branch(page_id, page, low, high, depth)
+                    stack += reversed(places_below(place, *branch_children(page_id, page)))
                     continue
                 rows = leaf_rows(page_id, page, element_flag, bucket)
-                if rows:
-                    check_range(page_id, "leaf", rows[0][0], rows[-1][0], low, high)
-                    if element_flag:
-                        found += rows
+                if element_flag:
+                    found += rows
             except BadPage as bad:
                 self._report(bad.page_id, bad.reason)
                 if page_id < self._pages.high_water:
@@ -140,19 +142,6 @@ class _Check:
                 is_new = is_new and state != _REACHABLE
             states[one] = _REACHABLE
         return is_new
-
-    @staticmethod
-    def _branch(
-        page_id: int, page: Page, low: bytes, high: bytes | None, depth: int
-    ) -> list[tuple[int, bytes, bytes | None, int]]:
-        keys, children = branch_children(page_id, page)
-        check_range(page_id, "branch", keys[0], keys[-1], low, high)
-        if depth >= DEPTH_MAX:
-            raise BadPage(page_id, f"more than {DEPTH_MAX} levels of branches")
-        highs = [*keys[1:], high]
-        found = [(c, k, h, depth + 1) for c, k, h in zip(children, keys, highs, strict=True)]
-        found.reverse()
-        return found
 
     def unreachable(self) -> None:
         """Report the pages that are neither reachable nor free."""

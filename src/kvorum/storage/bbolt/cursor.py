@@ -15,8 +15,8 @@ from kvorum.storage.bbolt.format import (
     read_element,
     read_leaf_start,
 )
-from kvorum.storage.bbolt.nodes import NO_PAGE, Branch, Node, read_leaf
-from kvorum.storage.bbolt.pages import BadPage, Page, Pages, Row, bad_row, row_checksum
+from kvorum.storage.bbolt.nodes import NO_PAGE, Branch, Node, leaves_from
+from kvorum.storage.bbolt.pages import BadPage, Page, Pages, bad_row, checked_row
 from kvorum.storage.buckets import KEY, Bucket
 from kvorum.storage.damage import is_key_value
 
@@ -86,7 +86,7 @@ class Cursor:
                 else:
                     high = middle
                 middle = (low + high) >> 1
-            return None if self._is_gap_sound(low) else self._find_among_all(key)
+            return None if self._is_gap_sound(key, low) else self._find_among_all(key)
         except BadPage as bad:
             raise self._pages.damaged(bad, self._bucket.name) from bad
 
@@ -113,6 +113,8 @@ class Cursor:
             or start + first > end
         ):
             raise BadPage(node, "its header has changed since the file was opened")
+        if self._bucket is not KEY:  # a revision never changes, so any leaf that has it is right
+            self._read_leaf_of(key)
         self._leaf, self._low = node, keys[after - 1]
         if after < len(keys):  # a branch does not know where its last leaf ends
             self._high = keys[after]
@@ -120,40 +122,22 @@ class Cursor:
         self._table = start + ELEMENT_BYTES * count + OVERFLOW_BYTES if is_checked else 0
         self._next = 0 if key == self._low else count >> 1
 
-    def _is_gap_sound(self, place: int) -> bool:
+    def _read_leaf_of(self, key: bytes) -> Page:
+        """Return the leaf of a key, with the checks of every other reader. Raises BadPage."""
+        return next(leaves_from(self._pages, self._root, key))[1]
+
+    def _is_gap_sound(self, key: bytes, place: int) -> bool:
         """Return whether the rows on both sides of an absent key's place are sound."""
-        if not self._table:
+        if self._leaf == NO_PAGE:
             return True
-        page = read_leaf(self._pages, self._leaf)
+        page = self._read_leaf_of(key)
         sides = range(max(0, place - 1), min(self._count, place + 1))
-        return all(checked_row(page, side) is not None for side in sides)
+        return not self._table or all(checked_row(page, side) is not None for side in sides)
 
     def _find_among_all(self, key: bytes) -> bytes:
         """Find a sound row although a damaged one has misled the search, or raise BadPage."""
-        page = read_leaf(self._pages, self._leaf)
+        page = self._read_leaf_of(key)
         for place in range(page[3] if self._table else 0):
             if (row := checked_row(page, place)) is not None and row[0] == key:
                 return row[1]
         raise bad_row(self._leaf, (key, b""))
-
-
-def row_at(page: Page, place: int) -> Row | None:
-    """Return what one element of a leaf points to, or None if that is outside of the leaf."""
-    data, base, end, _, _ = page
-    element = base + HEADER_BYTES + ELEMENT_BYTES * place
-    _, pos, key_size, value_size = read_element(data, element)
-    value_at = element + pos + key_size
-    if value_at + value_size > end:
-        return None
-    return data[value_at - key_size : value_at], data[value_at : value_at + value_size]
-
-
-def checked_row(page: Page, place: int) -> Row | None:
-    """Return one row of a leaf with checksums, or None if it is damaged."""
-    data, base, _, count, _ = page
-    at = base + HEADER_BYTES + ELEMENT_BYTES * count + OVERFLOW_BYTES + CRC_BYTES * place
-    row = row_at(page, place)
-    # Zeros would pass for a row without bytes, but no key is empty.
-    if row is None or not row[0] or row_checksum(*row) != read_checksum(data, at)[0]:
-        return None
-    return row

@@ -19,7 +19,6 @@ from kvorum.storage.bbolt.format import (
     unpack_meta,
 )
 from kvorum.storage.bbolt.pages import (
-    ADVICE,
     FIRST_DATA_PAGE,
     BadPage,
     Pages,
@@ -28,6 +27,7 @@ from kvorum.storage.bbolt.pages import (
     read_at,
 )
 from kvorum.storage.bbolt.tree import Owners, find, find_in, last_row, walk
+from kvorum.storage.damage import ADVICE, DamageError
 
 _ROOT_OWNER: Final = 1
 _PAGE_SIZES: Final = tuple(filter(is_page_size, (1 << n for n in range(32))))
@@ -55,7 +55,7 @@ class BoltFile:
         self.stamp = self.meta.stamp
         self.size_bytes = self.meta.high_water * self.meta.page_size
         check_meta(path, fd, self.meta)
-        self._pages = Pages(path, fd, self.meta)
+        self._pages = Pages.of_file(path, fd, self.meta)
         self._owners = Owners(self.meta.high_water)
         self._buckets = self._read_buckets()
 
@@ -212,12 +212,12 @@ def newest_meta(path: Path, metas: list[Meta | str]) -> Meta:
     """Return the valid meta page with the highest transaction ID."""
     sound = [meta for meta in metas if isinstance(meta, Meta)]
     if not sound:
-        raise CorruptionError(
+        raise DamageError(
             path, HEADER_BYTES, f"meta page 0: {metas[0]}; meta page 1: {metas[1]}",
             "it is not a bbolt file, or it is corrupt: restore from a snapshot",
         )  # fmt: skip
     if len(sound) == 2 and sound[0].page_size != sound[1].page_size:
-        raise CorruptionError(
+        raise DamageError(
             path, HEADER_BYTES,
             f"its metas have page sizes {sound[0].page_size} and {sound[1].page_size}", ADVICE,
         )  # fmt: skip
@@ -229,14 +229,14 @@ def check_meta(path: Path, fd: int, meta: Meta) -> None:
     size_bytes = meta.high_water * meta.page_size
     size = os.fstat(fd).st_size
     if size < size_bytes:
-        raise CorruptionError(
+        raise DamageError(
             path,
             size,
             f"the file is truncated: it has {size} bytes and should have {size_bytes}",
             "take a complete copy, or restore from a snapshot",
         )
     if not FIRST_DATA_PAGE <= meta.root < meta.high_water:
-        raise CorruptionError(
+        raise DamageError(
             path,
             None,
             f"the root bucket is at page {meta.root}, but of {meta.high_water} pages",

@@ -13,15 +13,15 @@ from kvorum.storage.bbolt.pages import (
     BadPage,
     Page,
     Pages,
+    Place,
     Row,
     branch_children,
-    check_range,
+    check_outer_elements,
     has_checksums,
     leaf_rows,
-    outer_keys,
     parse_leaf,
+    places_below,
 )
-from kvorum.storage.bbolt.tree import DEPTH_MAX
 
 NO_PAGE: Final = 0
 """As a root: the bucket is empty. As the page of a branch: it has not been written yet."""
@@ -80,27 +80,22 @@ class TreeLoader:
 
     def load(self, root: int) -> Generator[None, None, Node]:
         """Return the tree at page `root`. Raises BadPage."""
-        nodes = yield from self._load([root], [b""], None, 0)
+        nodes = yield from self._load([(root, b"", None, 0)])
         return nodes[0]
 
-    def _load(
-        self, page_ids: list[int], lows: list[bytes], end: bytes | None, depth: int
-    ) -> Generator[None, None, list[Node]]:
-        """Return sibling nodes. The keys of each are from its `low` up to the next, or `end`."""
+    def _load(self, places: list[Place]) -> Generator[None, None, list[Node]]:
+        """Return sibling nodes."""
         nodes: list[Node] = []
-        for place, page_id in enumerate(page_ids):
-            low, high = lows[place], lows[place + 1] if place + 1 < len(lows) else end
-            kind, page = self._pages.read(page_id)
+        for place in places:
+            page_id, low, high, depth = place
+            kind, page = self._pages.read(page_id, low, high)
             self._claim(page_id, page[4])
             if kind == BRANCH:
-                if depth >= DEPTH_MAX:
-                    raise BadPage(page_id, f"more than {DEPTH_MAX} levels of branches")
                 keys, below = branch_children(page_id, page)
-                check_range(page_id, "branch", keys[0], keys[-1], low, high)
-                children = yield from self._load(below, keys, high, depth + 1)
+                children = yield from self._load(places_below(place, keys, below))
                 nodes.append(Branch(keys, children, page_id, page[4]))
                 continue
-            self._load_leaf(page_id, page, low, high, depth)
+            self._load_leaf(page_id, page, depth)
             nodes.append(page_id)
             self._step_bytes += page[2] - page[1]
             if self._step_bytes >= STEP_BYTES:
@@ -108,49 +103,58 @@ class TreeLoader:
                 yield
         return nodes
 
-    def _load_leaf(
-        self, page_id: int, page: Page, low: bytes, high: bytes | None, depth: int
-    ) -> None:
+    def _load_leaf(self, page_id: int, page: Page, depth: int) -> None:
         if self._leaf_depth not in {-1, depth}:
             raise BadPage(page_id, f"a leaf at depth {depth}, others at {self._leaf_depth}")
         self._leaf_depth = depth
         if flag := self._element_flag:
-            rows = leaf_rows(page_id, page, flag)
-            self.headers += rows
-            keys = [key for key, _ in rows]
+            self.headers += leaf_rows(page_id, page, flag)
         elif page[3] and has_checksums(page):
-            keys = outer_keys(page_id, page)
+            check_outer_elements(page_id, page)
         else:
-            keys = [key for key, _ in parse_leaf(page_id, page, 0, has_values=False)]
-            self.unchecked_count += bool(keys)
-        if keys:
-            check_range(page_id, "leaf", keys[0], keys[-1], low, high)
+            self.unchecked_count += bool(parse_leaf(page_id, page, 0, has_values=False))
         self.row_count += page[3]
 
 
-def read_leaf(pages: Pages, page_id: int) -> Page:
-    """Return a page that has to be a leaf. Raises BadPage."""
-    kind, page = pages.read(page_id)
+def read_leaf(pages: Pages, page_id: int, low: bytes, high: bytes | None) -> Page:
+    """Return a page that has to be a leaf within these bounds. Raises BadPage."""
+    kind, page = pages.read(page_id, low, high)
     if kind != LEAF:
         raise BadPage(page_id, "invalid type: branch")
     return page
 
 
-def leaves_from(node: Node, start: bytes) -> Iterator[int]:
-    """Yield the leaves that can have keys from `start` on, in key order."""
+def high_of(branch: Branch, place: int, high: bytes | None) -> bytes | None:
+    """Return the upper bound of a branch's child, given that of the branch."""
+    return branch.keys[place + 1] if place + 1 < len(branch.keys) else high
+
+
+def nodes_from(
+    node: Node, start: bytes, low: bytes = b"", high: bytes | None = None
+) -> Iterator[tuple[Node, bytes, bytes | None]]:
+    """Yield the nodes that can have keys from `start` on, with their bounds, in pre-order."""
+    if node != NO_PAGE:
+        yield node, low, high
     if isinstance(node, Branch):
-        for child in node.children[bisect_right(node.keys, start, 1) - 1 :]:
-            yield from leaves_from(child, start)
-    elif node != NO_PAGE:
-        yield node
+        for place in range(bisect_right(node.keys, start, 1) - 1, len(node.keys)):
+            child = node.children[place]
+            yield from nodes_from(child, start, node.keys[place], high_of(node, place, high))
 
 
-def last_key(pages: Pages, node: Node) -> bytes:
+def leaves_from(pages: Pages, root: Node, start: bytes) -> Iterator[tuple[int, Page]]:
+    """Read the leaves that can have keys from `start` on, in key order. Raises BadPage."""
+    for node, low, high in nodes_from(root, start):
+        if isinstance(node, int):
+            yield node, read_leaf(pages, node, low, high)
+
+
+def last_key(pages: Pages, node: Node, low: bytes = b"", high: bytes | None = None) -> bytes:
     """Return the highest key, or b"" if there is none. Raises BadPage."""
     if isinstance(node, Branch):
-        for child in reversed(node.children):
-            if key := last_key(pages, child):
+        for place in reversed(range(len(node.keys))):
+            bounds = node.keys[place], high_of(node, place, high)
+            if key := last_key(pages, node.children[place], *bounds):
                 return key
         return b""
-    rows = leaf_rows(node, read_leaf(pages, node), 0) if node != NO_PAGE else []
+    rows = leaf_rows(node, read_leaf(pages, node, low, high), 0) if node != NO_PAGE else []
     return rows[-1][0] if rows else b""

@@ -7,7 +7,6 @@ from pathlib import Path
 from typing import Final
 
 from kvorum.errors import CorruptionError
-from kvorum.storage.bbolt.cursor import checked_row, row_at
 from kvorum.storage.bbolt.file import newest_meta, read_metas
 from kvorum.storage.bbolt.format import (
     BRANCH,
@@ -27,17 +26,20 @@ from kvorum.storage.bbolt.pages import (
     BadPage,
     Page,
     Pages,
+    Place,
     Row,
     branch_children,
     bucket_of,
+    checked_row,
     damaged_places,
     has_checksums,
     leaf_rows,
     parse_leaf,
+    places_below,
+    row_at,
     row_checksum,
     stored_checksums,
 )
-from kvorum.storage.bbolt.tree import DEPTH_MAX
 
 NAME_BYTES_MAX: Final = 1024
 """How far into a damaged row a flipped bit is looked for. Its names are at its start."""
@@ -74,8 +76,8 @@ class Salvage:
                 raise self._pages.damaged(bad) from bad
 
     def _open(self, path: Path, fd: int) -> None:
-        self._pages, root = Pages(path, fd, self.meta), self.meta.root
-        self._buckets = dict(leaf_rows(root, self._pages.read(root)[1], BUCKET_FLAG))
+        self._pages, root = Pages.of_file(path, fd, self.meta), self.meta.root
+        self._buckets = dict(leaf_rows(root, self._pages.read(root, b"", None)[1], BUCKET_FLAG))
 
     def rows(self, bucket: bytes, *, names_losses: bool = True) -> Iterator[Row | Loss]:
         """Yield a bucket's sound rows in key order, with each loss at its place."""
@@ -87,35 +89,24 @@ class Salvage:
             yield Loss()
             return
         yield from inline
-        stack: list[tuple[int, bytes, bytes | None, int]] = [(root, b"", None, 0)] if root else []
+        stack: list[Place] = [(root, b"", None, 0)] if root else []
         while stack:
-            page_id, low, high, depth = stack.pop()
+            page_id, low, high, _ = place = stack.pop()
             try:
-                kind, page = self._pages.read(page_id)
-                if kind != BRANCH:
-                    found = _leaf_items(page_id, page, bucket, names_losses=names_losses)
-                    keys = [one[0] for one in found if not isinstance(one, Loss)]
-                    _check_bounds(page_id, keys, low, high)
-                    yield from found
-                    continue
-                keys, children = _mended_branch(page_id, page)
-                _check_bounds(page_id, keys, low, high)
-                if depth >= DEPTH_MAX:
-                    raise BadPage(page_id, "a cycle")
-                ends, depths = [*keys[1:], high], [depth + 1] * len(keys)
-                stack += reversed([*zip(children, keys, ends, depths, strict=True)])
+                kind, page = self._pages.read(page_id, low, high)
+                if kind == BRANCH:
+                    stack += reversed(places_below(place, *_mended_branch(page_id, page)))
+                else:
+                    yield from _leaf_items(page_id, page, bucket, names_losses=names_losses)
             except BadPage, CorruptionError:
                 yield Loss()
-
-
-def _check_bounds(page_id: int, keys: list[bytes], low: bytes, high: bytes | None) -> None:
-    if keys and (keys[0] < low or (high is not None and keys[-1] >= high)):
-        raise BadPage(page_id, "it belongs elsewhere")
 
 
 def _leaf_items(page_id: int, page: Page, bucket: bytes, *, names_losses: bool) -> list[Row | Loss]:
     with suppress(BadPage):
         return [*leaf_rows(page_id, page, 0, bucket)]
+    if (written := _as_written(page)) is not None:
+        return [*_rows_before_surgery(page[3], written, bucket), Loss()]
     if not has_checksums(page):
         rows = parse_leaf(page_id, page, 0)
         damaged = damaged_places(page, rows, bucket)
@@ -128,6 +119,31 @@ def _leaf_items(page_id: int, page: Page, bucket: bytes, *, names_losses: bool) 
     ]
     is_count_right = read_leaf_start(page[0], page[1])[4] == ROW_BYTES * page[3] + OVERFLOW_BYTES
     return items if is_count_right else [*items, Loss()]
+
+
+def _as_written(page: Page) -> Page | None:
+    """Return a leaf with its former count, if that was lowered, as `bbolt surgery` does."""
+    data, base, end, count, run = page
+    first = read_leaf_start(data, base)[4]
+    for written, rest in (divmod(first, ELEMENT_BYTES), divmod(first - OVERFLOW_BYTES, ROW_BYTES)):
+        if not rest and written > count and base + HEADER_BYTES + first <= end:
+            return data, base, end, written, run
+    return None
+
+
+def _rows_before_surgery(count: int, written: Page, bucket: bytes) -> list[Row | Loss]:
+    """Return the first `count` rows. The others may be the damage that the operator has cut off."""
+    if has_checksums(written):
+        return [checked_row(written, place) or Loss() for place in range(count)]
+    items: list[Row | Loss] = []
+    previous = b""
+    for place in range(count):
+        row = row_at(written, place)
+        if row is None or row[0] <= previous or damaged_places(written, [row], bucket):
+            return []  # without checksums, nothing shows that this is the leaf that it seems
+        items.append(row)
+        previous = row[0]
+    return items
 
 
 def _loss_of(row: Row | None, checksum: int) -> Loss:

@@ -1,83 +1,115 @@
-"""One step of a scrub: it reads pages of a tree from the file again, and checks all of them."""
+"""One step of a scrub: it reads pages of a tree from the disk, and checks all of them.
 
-from bisect import bisect_right
-from collections.abc import Iterator
+It also compares each page with its copy in the page cache. That reveals a lost write, whose page is
+valid by itself, and damage that only the cache has.
+"""
+
+from contextlib import closing
 from dataclasses import dataclass, field
 from typing import Final
 
-from kvorum.clock import monotonic_s
 from kvorum.errors import CorruptionError
-from kvorum.storage.bbolt.format import BRANCH
-from kvorum.storage.bbolt.nodes import NO_PAGE, Branch, Node, page_of, read_leaf
+from kvorum.storage.bbolt.engine import View
+from kvorum.storage.bbolt.format import BRANCH, BUCKET_FLAG
+from kvorum.storage.bbolt.nodes import Branch, Node, nodes_from, page_of
 from kvorum.storage.bbolt.pages import (
     BadPage,
+    Page,
     Pages,
     bad_row,
     branch_children,
     damaged_places,
     has_checksums,
+    leaf_rows,
     parse_leaf,
 )
+from kvorum.storage.buckets import BUCKETS, Bucket
+from kvorum.storage.direct_reads import DirectFile
 
-STEP_S: Final = 0.00025
-STEP_LEAVES_MAX: Final = 64
-"""Also bounds what one step adds to a commit, if its leaves lack checksums."""
+STEP_BYTES: Final = 1 << 20
+STEP_READS: Final = 16
+"""A step ends with the leaf that takes it to either number. Its commit is pinned meanwhile."""
 
 
 @dataclass(slots=True)
 class Scrubbed:
-    """What a step has found."""
+    """What a step has found, and what it has asked of the disk."""
 
     next_key: bytes | None = None
     """Where the next step starts; None at the end of the bucket."""
     errors: list[CorruptionError] = field(default_factory=list)
     unchecked: list[tuple[bytes, int]] = field(default_factory=list)
     """The first key and the size of each sound leaf that has no checksums."""
+    reads_count: int = 0
+    read_bytes: int = 0
 
 
-def scrub_step(pages: Pages, root: Node, bucket: bytes, start: bytes) -> Scrubbed:
-    """Check the pages from the key `start` on, for `STEP_S`, and at least one leaf."""
-    found, leaves_count, end_s = Scrubbed(), 0, monotonic_s() + STEP_S
-    for low, node in _nodes_from(root, b"", start):
-        if leaves_count >= STEP_LEAVES_MAX or (leaves_count and monotonic_s() >= end_s):
-            found.next_key = low
-            break
+def scrub_step(view: View, bucket: Bucket, start: bytes) -> Scrubbed:
+    """Check some pages of a bucket, from the key `start` on. Any thread may call it."""
+    with closing(DirectFile(view.path, view.fd)) as file:
+        step = _Step(file, Pages(view.path, file.read, view.meta), bucket.name, view.meta.root)
+        if bucket is BUCKETS[0] and not start:
+            step.check(view.meta.root, b"", None)  # the list of buckets is in no bucket's tree
+        leaves_count = 0
+        for node, low, high in nodes_from(view.roots[bucket.index], start):
+            if leaves_count and (
+                step.checked_bytes >= STEP_BYTES or file.reads_count >= STEP_READS
+            ):
+                step.found.next_key = low
+                break
+            if isinstance(node, int) or low >= start:  # an earlier step has had other branches
+                step.check(node, low, high)
+            leaves_count += isinstance(node, int)
+        step.found.reads_count, step.found.read_bytes = file.reads_count, file.read_bytes
+    return step.found
+
+
+class _Step:
+    def __init__(self, file: DirectFile, pages: Pages, bucket: bytes, root_id: int) -> None:
+        self._file, self._pages, self._bucket, self._root_id = file, pages, bucket, root_id
+        self.found = Scrubbed()
+        self.checked_bytes = 0
+
+    def check(self, node: Node, low: bytes, high: bytes | None) -> None:
+        """Check a page, and record its damage."""
+        page_id, errors = page_of(node), self.found.errors
+        errors_count = len(errors)
         try:
+            kind, page = self._pages.read(page_id, low, high)
+            self.checked_bytes += page[2] - page[1]
             if isinstance(node, Branch):
-                _check_branch(pages, node)
-            else:
-                leaves_count += 1
-                _check_leaf(pages, node, bucket, found)
+                _check_branch(node, kind, page)
+            elif page_id != self._root_id:
+                self._check_leaf(page_id, kind, page)
+            elif kind != BRANCH:
+                leaf_rows(page_id, page, BUCKET_FLAG)
+            if len(errors) == errors_count:
+                self._compare_with_cache(page_id, page)
         except BadPage as bad:
-            found.errors.append(pages.damaged(bad, bucket))
+            errors.append(self._pages.damaged(bad, self._bucket))
         except CorruptionError as error:  # an I/O error
-            found.errors.append(error)
-    return found
+            errors.append(error)
+
+    def _check_leaf(self, page_id: int, kind: int, page: Page) -> None:
+        if kind == BRANCH:
+            raise BadPage(page_id, "invalid type: branch")
+        rows = parse_leaf(page_id, page, 0)
+        damaged = damaged_places(page, rows, self._bucket)
+        for place in damaged:
+            bad = bad_row(page_id, rows[place])
+            self.found.errors.append(self._pages.damaged(bad, self._bucket))
+        if not (damaged or has_checksums(page)):
+            self.found.unchecked.append((rows[0][0], page[2] - page[1]))
+
+    def _compare_with_cache(self, page_id: int, page: Page) -> None:
+        data, base, end, _, _ = page
+        cached = self._file.cached(page_id * self._pages.page_size, end - base)
+        if cached is not None and cached != data[base:end]:
+            raise BadPage(page_id, "the disk has other content than the page cache")
 
 
-def _nodes_from(node: Node, low: bytes, start: bytes) -> Iterator[tuple[bytes, Node]]:
-    """Yield the leaves from `start` and the branches that begin there, each with its lowest key."""
-    if isinstance(node, Branch):
-        if low >= start:
-            yield low, node
-        for place in range(bisect_right(node.keys, start, 1) - 1, len(node.keys)):
-            yield from _nodes_from(node.children[place], node.keys[place] if place else low, start)
-    elif node != NO_PAGE:
-        yield low, node
-
-
-def _check_branch(pages: Pages, branch: Branch) -> None:
+def _check_branch(branch: Branch, kind: int, page: Page) -> None:
     # Reads use the branch in memory, but a snapshot and the next start need the file's.
-    kind, page = pages.read(branch.page_id)
     expected = branch.keys, [*map(page_of, branch.children)]
     if kind != BRANCH or branch_children(branch.page_id, page) != expected:
         raise BadPage(branch.page_id, "it has changed since the file was opened")
-
-
-def _check_leaf(pages: Pages, page_id: int, bucket: bytes, found: Scrubbed) -> None:
-    page = read_leaf(pages, page_id)
-    rows = parse_leaf(page_id, page, 0)
-    damaged = damaged_places(page, rows, bucket)
-    found.errors += [pages.damaged(bad_row(page_id, rows[place]), bucket) for place in damaged]
-    if not (damaged or has_checksums(page)):
-        found.unchecked.append((rows[0][0], page[4] * pages.page_size))

@@ -10,15 +10,14 @@ from kvorum.clock import monotonic_s, read_deadline_s
 from kvorum.storage.bbolt.format import BRANCH, BUCKET_FLAG
 from kvorum.storage.bbolt.pages import (
     BadPage,
+    Page,
     Pages,
+    Place,
     Row,
     branch_children,
-    check_range,
     leaf_rows,
+    places_below,
 )
-
-DEPTH_MAX: Final = 64
-"""The depth limit. A binary tree over 2^32 pages has 32 levels."""
 
 BATCH_BYTES: Final = 1 << 18
 """A chunk of rows ends with the leaf that reaches this many bytes of pages: about 1 ms of work."""
@@ -60,22 +59,23 @@ def walk(
     met = bytearray(pages.high_water)
     batch: list[Row] = []
     batch_pages, batch_pages_max = 0, BATCH_BYTES // pages.page_size
-    stack: list[tuple[int, bytes, bytes | None, int]] = [(root, b"", None, 0)]
+    stack: list[Place] = [(root, b"", None, 0)]
     while stack:
-        page_id, low, high, depth = stack.pop()
-        kind, page = pages.read(page_id)
+        page_id, low, high, _ = place = stack.pop()
+        if any(met[page_id : page_id + 1]):  # before its bounds, which it then fails as well
+            raise BadPage(page_id, "multiple references")
+        kind, page = pages.read(page_id, low, high)
         run = page[4]
-        if met[page_id] or (run > 1 and any(met[page_id : page_id + run])):
+        if run > 1 and any(met[page_id : page_id + run]):
             raise BadPage(page_id, "multiple references")
         met[page_id : page_id + run] = b"\1" * run
         owners.claim(page_id, run, owner)
         if kind == BRANCH:
-            stack += _children(page_id, branch_children(page_id, page), low, high, start, depth)
+            stack += reversed(_children_from(place, page, start))
             continue
         rows = leaf_rows(page_id, page, element_flag, bucket or b"")
         if not rows:
             continue
-        check_range(page_id, "leaf", rows[0][0], rows[-1][0], low, high)
         if rows[0][0] < start:
             del rows[: bisect_left(rows, start, key=_first)]
         batch += rows
@@ -87,44 +87,21 @@ def walk(
         yield batch
 
 
-def _children(
-    page_id: int,
-    branch: tuple[list[bytes], list[int]],
-    low: bytes,
-    high: bytes | None,
-    start: bytes,
-    depth: int,
-) -> list[tuple[int, bytes, bytes | None, int]]:
-    """Return the children to visit, in stack order, skipping those before `start`."""
-    keys, children = branch
-    if depth >= DEPTH_MAX:
-        raise BadPage(page_id, f"more than {DEPTH_MAX} levels of branches")
-    check_range(page_id, "branch", keys[0], keys[-1], low, high)
-    skipped = max(0, bisect_right(keys, start) - 1) if start else 0
-    highs = [*keys[skipped + 1 :], high]
-    found = [
-        (child, key, key_after, depth + 1)
-        for child, key, key_after in zip(children[skipped:], keys[skipped:], highs, strict=True)
-    ]
-    found.reverse()
-    return found
+def _children_from(place: Place, page: Page, start: bytes) -> list[Place]:
+    """Return the children of a branch that can have keys from `start` on."""
+    keys, children = branch_children(place[0], page)
+    return places_below(place, keys, children)[bisect_right(keys, start, 1) - 1 :]
 
 
 def find(pages: Pages, root: int, key: bytes, bucket: bytes) -> bytes | None:
     """Return the value of one key."""
-    page_id, low, high = root, b"", None
-    for _ in range(DEPTH_MAX + 1):
-        kind, page = pages.read(page_id)
+    place: Place = root, b"", None, 0
+    while True:
+        page_id, low, high, _ = place
+        kind, page = pages.read(page_id, low, high)
         if kind != BRANCH:
             return find_in(leaf_rows(page_id, page, 0, bucket), key)
-        keys, children = branch_children(page_id, page)
-        check_range(page_id, "branch", keys[0], keys[-1], low, high)
-        place = bisect_right(keys, key) - 1
-        if place < 0:
-            return None
-        page_id, low = children[place], keys[place]
-        high = keys[place + 1] if place + 1 < len(keys) else high
-    raise BadPage(page_id, f"more than {DEPTH_MAX} levels of branches")
+        place = _children_from(place, page, key)[0]
 
 
 def find_in(rows: list[Row], key: bytes) -> bytes | None:
@@ -136,19 +113,16 @@ def find_in(rows: list[Row], key: bytes) -> bytes | None:
 def last_row(pages: Pages, root: int, bucket: bytes) -> Row | None:
     """Return the row with the highest key."""
     met = bytearray(pages.high_water)
-    stack: list[tuple[int, bytes, bytes | None, int]] = [(root, b"", None, 0)]
+    stack: list[Place] = [(root, b"", None, 0)]
     while stack:
-        page_id, low, high, depth = stack.pop()
-        kind, page = pages.read(page_id)
+        page_id, low, high, _ = place = stack.pop()
+        kind, page = pages.read(page_id, low, high)
         if met[page_id]:
             raise BadPage(page_id, "multiple references")
         met[page_id] = 1
         if kind == BRANCH:
-            found = _children(page_id, branch_children(page_id, page), low, high, b"", depth)
-            stack += reversed(found)  # rightmost child first; others only if it is empty
+            stack += _children_from(place, page, b"")  # the last is next; others if it is empty
             continue
-        rows = leaf_rows(page_id, page, 0, bucket)
-        if rows:
-            check_range(page_id, "leaf", rows[0][0], rows[-1][0], low, high)
+        if rows := leaf_rows(page_id, page, 0, bucket):
             return rows[-1]
     return None

@@ -7,6 +7,7 @@ from random import Random
 from typing import NamedTuple
 
 from kvorum.storage.bbolt import BoltFile
+from kvorum.storage.bbolt.file import read_metas
 from kvorum.storage.bbolt.format import BRANCH, BUCKET_FLAG
 from kvorum.storage.bbolt.pages import Pages, branch_children, bucket_of, parse_leaf
 
@@ -27,11 +28,12 @@ class Place(NamedTuple):
 
 
 def places_of(path: Path) -> list[Place]:
-    with BoltFile.open(path, lock=False) as file, path.open("rb") as raw:
-        pages, size = Pages(path, raw.fileno(), file.meta), file.meta.page_size
+    with path.open("rb") as raw:
+        file = BoltFile(path, raw.fileno(), read_metas(path, raw.fileno()))
+        pages, size = Pages.of_file(path, raw.fileno(), file.meta), file.meta.page_size
 
         def visit(page_id: int, bucket: bytes) -> Iterator[Place]:
-            kind, page = pages.read(page_id)
+            kind, page = pages.read(page_id, b"", None)
             start, name = page_id * size, "branch" if kind == BRANCH else "leaf"
             yield Place(bucket, name, start, start + size, min(size, 23 + 20 * page[3]))
             for at in range(start + size, start + page[4] * size, size):
@@ -88,10 +90,22 @@ def _misplace(path: Path, place: Place, random: Random) -> None:
     overwrite(path, place.start, data[other : other + size])
 
 
+def _put_stale_leaf(path: Path, place: Place, random: Random) -> None:
+    """Leave what a lost write can: an earlier leaf with other keys, under this page's ID."""
+    if place.kind != "leaf":  # it could be within a branch's bounds, where nothing reveals it
+        _write_garbage(path, place, random)
+        return
+    data, size = path.read_bytes(), place.end - place.start
+    leaves = [one for one in places_of(path) if one.kind == "leaf" and one.bucket == place.bucket]
+    other = random.choice(leaves).start
+    overwrite(path, place.start + 8, data[other + 8 : other + size])
+
+
 DAMAGES: dict[str, Callable[[Path, Place, Random], None]] = {
     "a flipped bit": _flip_anywhere,
     "a flipped bit before the keys": _flip_in_head,
     "a zeroed sector": _zero_sector,
     "a page of garbage": _write_garbage,
     "a page at the wrong place": _misplace,
+    "a stale leaf": _put_stale_leaf,
 }

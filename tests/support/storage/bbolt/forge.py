@@ -65,7 +65,7 @@ def without_checksums(data: bytes | bytearray) -> bytearray:
     pages = Pages.mapped(Path("forged"), _mapped(data), meta)
 
     def rewrite(page_id: int, flag: int) -> None:
-        kind, page = pages.read(page_id)
+        kind, page = pages.read(page_id, b"", None)
         if kind == BRANCH:
             keys, children = branch_children(page_id, page)
             body = _plain_body(

@@ -116,11 +116,11 @@ def contents_in(path: Path, meta: Meta | None = None) -> Contents:
 def check_shape(path: Path) -> tuple[int, int]:
     """Assert what Go's bbolt needs beyond its check. Return the pages in use, and the height."""
     with BoltFile.open(path, lock=False) as file, path.open("rb") as raw:
-        pages, runs = Pages(path, raw.fileno(), file.meta), [2]
+        pages, runs = Pages.of_file(path, raw.fileno(), file.meta), [2]
 
         def visit(page_id: int, element_flag: int = 0) -> tuple[list, int]:
             """Return the first leaf's rows, and the height."""
-            kind, page = pages.read(page_id)
+            kind, page = pages.read(page_id, b"", None)
             runs.append(page[4])
             if kind != BRANCH:
                 return leaf_rows(page_id, page, element_flag), 1

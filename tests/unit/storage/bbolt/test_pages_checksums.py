@@ -61,12 +61,13 @@ def scan_each(live, bucket, rows):
 
 
 def scrub_errors(live):
-    errors = []
+    errors, view = [], live.open_view()
     for bucket in BUCKETS:
         start = b""
         while start is not None:
-            step = live.scrub(bucket, start)
+            step = scrub.scrub_step(view, bucket, start)
             errors, start = errors + step.errors, step.next_key
+    view.release()
     return errors
 
 
@@ -244,16 +245,49 @@ def test_start_leaves_the_inner_rows_of_a_leaf_to_reads_and_the_scrub(tmp_path):
         assert {key: live.get(KEY, key) for key in rows} == rows
 
 
-@pytest.mark.parametrize(("target", "source"), [(0, 1), (1, 0)])
-def test_sound_leaf_in_the_place_of_another_is_refused(tmp_path, target, source):
+@pytest.mark.parametrize("has_checksums", [True, False])
+@pytest.mark.parametrize("bucket", [KEY, LEASE], ids=["key", "lease"])
+@pytest.mark.parametrize(("target", "source"), [(0, 1), (1, 0), (2, 1)])
+def test_sound_leaf_in_the_place_of_another_is_refused_by_every_reader(
+    tmp_path, target, source, bucket, has_checksums
+):
     """A lost write leaves such a page: it has the right ID and checksums, but other keys."""
-    path = create(tmp_path / "db", 1024)
+    rows = forge.rows_of(3, 930)
+    path, key = create(tmp_path / "db", 1024), rows[target][0]
     with closing(Engine.open(path, fsync=False)) as live:
-        commit(live, KEY, forge.rows_of(2, 930))
-    starts = [place.start for place in places_of(path) if place[:2] == (b"key", "leaf")]
-    overwrite(path, starts[target] + 8, path.read_bytes()[starts[source] :][8:1024])
+        commit(live, bucket, rows)
+    if not has_checksums:
+        path.write_bytes(forge.without_checksums(path.read_bytes()))
+    starts = [place.start for place in places_of(path) if place[:2] == (bucket.name, "leaf")]
+    with closing(Engine.open(path, fsync=False)) as live, BoltFile.open(path, lock=False) as file:
+        overwrite(path, starts[target] + 8, path.read_bytes()[starts[source] :][8:1024])
+        readers = [
+            lambda: live.get(bucket, key),
+            lambda: live.chunk(bucket, key, None, 10),
+            lambda: file.get(bucket.name, key),
+            lambda: [*file.rows(bucket.name)],
+            *([lambda: live.last_key(bucket), lambda: file.last(bucket.name)] * (target == 2)),
+            lambda: commit(live, bucket, {key: None}),
+        ]
+        assert ["ancestor" in str(one) for one in (*scrub_errors(live), *file.check())] == [
+            True
+        ] * 2
+        for read in readers:
+            with pytest.raises(CorruptionError, match=r"in (the )?ancestor"):
+                read()
     with pytest.raises(CorruptionError, match=r"in (the )?ancestor"):
         Engine.open(path)
+
+
+@pytest.mark.parametrize(("damaged", "bit"), [(0, 6), (8, 4)], ids=["first", "last"])
+def test_damaged_key_beyond_the_bounds_spares_the_rest_of_its_leaf(tmp_path, damaged, bit):
+    rows = [*forge.rows_of(1, 970, b"a"), *forge.rows_of(9, 70), *forge.rows_of(1, 970, b"l")]
+    path = forge.write(tmp_path, forge.build({b"key": rows}, 1024))
+    (leaf,) = [one for one in places_of(path) if b"k00000004" in path.read_bytes()[one[2] : one[3]]]
+    flip_bit(path, path.read_bytes().index(b"k%08d" % damaged, leaf.start), bit)
+    with closing(Engine.open(path, fsync=False)) as live:
+        assert live.chunk(KEY, b"k00000004", b"k00000005", 10)[0] == [rows[5]]
+        assert len(scrub_errors(live)) == 1
 
 
 def test_row_without_a_checksum_that_does_not_parse_never_gets_a_right_one(tmp_path):
