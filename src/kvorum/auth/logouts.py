@@ -61,8 +61,7 @@ class Logouts:
 
     def merge(self, snapshot_data: bytes | None) -> None:
         """Add the record of a Raft snapshot, if it has one. Raises DecodeError."""
-        sent = gojson.loads_object(snapshot_data, _WHAT).get(_FIELD, {}) if snapshot_data else {}
-        self._revisions = merged(self._revisions, check_logouts(sent))
+        self._revisions = merged(self._revisions, logouts_in(snapshot_data))
         if self._revisions:  # also if it adds nothing: a snapshot drops the open batch
             self._backend.commit_after(self._save)
 
@@ -70,6 +69,12 @@ class Logouts:
         """Write the file, on the committer's thread. Revisions of later batches do no harm."""
         with suppress(FilesLostError):  # the commit must go on, for a last snapshot
             write_logouts(self._path, self._revisions.copy())
+
+
+def logouts_in(snapshot_data: bytes | None) -> dict[str, int]:
+    """Return the record of a Raft snapshot, which may be empty. Raises DecodeError."""
+    fields = gojson.loads_object(snapshot_data, _WHAT) if snapshot_data else {}
+    return check_logouts(fields.get(_FIELD, {}))
 
 
 def _key(user_name: bytes) -> str:

@@ -31,9 +31,9 @@ class RaftState(NamedTuple):
     last_index: int
 
 
-def read_raft_state(data_dir: Path) -> RaftState:
+def read_raft_state(data_dir: Path, wal_dir: Path | None = None) -> RaftState:
     """Read a data directory. Raises CorruptionError or DecodeError."""
-    snapshot, log = _read_log(data_dir / "member")
+    snapshot, log = _read_log(data_dir / "member" / "snap", wal_dir or data_dir / "member" / "wal")
     cluster = Cluster(0, MembershipStore(MemoryBuckets()), learners_max=sys.maxsize)
     if snapshot is not None:
         cluster.replace_with(v2store.decode(snapshot.data or b""))
@@ -47,14 +47,14 @@ def read_raft_state(data_dir: Path) -> RaftState:
     return RaftState(cluster.members(), cluster.removed_ids(), last.term, last.index)
 
 
-def _read_log(member_dir: Path) -> tuple[Snapshot | None, WalContents]:
+def _read_log(snap_dir: Path, wal_dir: Path) -> tuple[Snapshot | None, WalContents]:
     """Return the newest snapshot that the WAL has committed, and the WAL after it."""
-    for path in sorted(member_dir.glob("snap/*.snap"), reverse=True):
+    for path in sorted(snap_dir.glob("*.snap"), reverse=True):
         with suppress(CorruptionError, DecodeError):
             snapshot = read_snapshot(path)
             start = WalSnapshot(snapshot.metadata.index, snapshot.metadata.term)
-            log = read_wal_outline(member_dir / "wal", start)
+            log = read_wal_outline(wal_dir, start)
             if start.index <= log.hard_state.commit:
                 return snapshot, log
-    recorded = recorded_snapshot(member_dir / "wal", member_dir / "snap")
-    return recorded, read_wal_outline(member_dir / "wal", start_after(recorded))
+    recorded = recorded_snapshot(wal_dir, snap_dir)
+    return recorded, read_wal_outline(wal_dir, start_after(recorded))

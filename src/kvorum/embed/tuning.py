@@ -84,3 +84,10 @@ def loading_state() -> Iterator[None]:
         gc.freeze()
         if was_enabled:
             gc.enable()
+
+
+def free_old_state() -> None:
+    """Free a stopped server, which `loading_state` has frozen, and return its memory."""
+    gc.unfreeze()
+    gc.collect()
+    trim_heap()

@@ -2,6 +2,7 @@
 
 import asyncio
 import json
+import os
 from base64 import b64encode
 from contextlib import asynccontextmanager
 
@@ -12,6 +13,7 @@ from kvorum.client import Client, PrefixCache
 from kvorum.datadir.amend import bump_revision_to
 from kvorum.embed import Member
 from kvorum.errors import CorruptionError, DatabaseDamagedError, StatusError
+from kvorum.mvcc.revision import row_key
 from kvorum.proto.alarms import DATABASE_DAMAGED
 from kvorum.proto.rpc_pb2 import (
     NOSPACE,
@@ -24,9 +26,12 @@ from kvorum.proto.rpc_pb2 import (
     WatchCreateRequest,
     WatchRequest,
 )
-from kvorum.server.maintenance import scrubber
+from kvorum.server.maintenance import index_saver, scrubber
 from kvorum.server.scheduling.long_reads import LongRead, await_response
+from kvorum.storage.backend import Backend
 from kvorum.storage.bbolt import BoltFile
+from kvorum.storage.buckets import AUTH_USERS, KEY
+from kvorum.storage.direct_reads import DirectFile
 from tests.support.embed.clusters import cluster_of_three
 from tests.support.server.fakes import recording_log
 from tests.support.server.members import NEVER_S
@@ -252,6 +257,80 @@ async def test_scrub_finds_damage_and_a_compaction_ends_it(tmp_path):
         await snapshot(client)
 
 
+def lose_row(member, key):
+    """Leave what a lost write does: a valid leaf that lacks a row of the index."""
+    state = member.server.state
+    state.backend.delete(KEY, state.store.index.row_at(key, state.store.revision))
+
+
+async def test_lost_rows_stay_damage_until_each_is_compacted(tmp_path):
+    async with filled(tmp_path) as (member, client):
+        for key in (DAMAGED, KEYS[20]):
+            lose_row(member, key)
+        with pytest.raises(DatabaseDamagedError):
+            await client.kv.get(DAMAGED)
+        for key in (DAMAGED, KEYS[20]):  # no read has missed the second
+            assert (await scrub(member))["kvorum_db_damaged"] == 1
+            with raises_damage():
+                await snapshot(client)
+            revision = (await client.kv.put(key, b"new")).header.revision
+            await client.kv.compact(revision, physical=True)
+        assert (await scrub(member))["kvorum_db_damaged"] == 0
+        await snapshot(client)
+
+
+async def test_lost_row_that_a_read_has_missed_stays_damage_after_a_restart(tmp_path):
+    async with filled(tmp_path) as (member, client):
+        await client.kv.put(DAMAGED, b"new")
+        lose_row(member, DAMAGED)
+        with pytest.raises(DatabaseDamagedError):
+            await client.kv.get(DAMAGED)
+    with pytest.raises(CorruptionError, match="is damaged"):
+        await member.start()
+
+
+async def test_start_with_a_saved_index_keeps_a_lost_row_for_damage(tmp_path, monkeypatch):
+    monkeypatch.setattr(index_saver, "ROWS_MIN", 1)
+    async with filled(tmp_path) as (member, client):
+        row = row_key((await client.kv.put(DAMAGED, b"new")).header.revision)
+        await client.kv.put(b"later", b"")
+    with Backend.open(database_of(member)) as database:
+        database.delete(KEY, row)
+    async with member, Client(member.client_urls) as client:
+        with raises_damage():
+            await snapshot(client)
+        with pytest.raises(DatabaseDamagedError):
+            await client.kv.get(DAMAGED)
+        assert (await client.kv.get(SOUND)).kvs[0].value == value_of(SOUND)
+
+
+async def test_user_that_does_not_parse_is_damage_for_every_scrub(tmp_path):
+    async with filled(tmp_path) as (member, _):
+        member.server.state.backend.put(AUTH_USERS, b"alice", b"\xff")
+        assert [(await scrub(member))["kvorum_db_damaged"] for _ in range(2)] == [1, 1]
+
+
+async def test_disk_that_differs_from_the_cache_is_damage_but_spares_snapshots(
+    tmp_path, monkeypatch
+):
+    """The disk has lost a write whose keys are in bounds. The cache may be the last copy."""
+    async with filled(tmp_path) as (member, client):
+        leaf = next(one for one in places_of(database_of(member)) if one[:2] == (b"key", "leaf"))
+        inode, read = database_of(member).stat().st_ino, DirectFile.read
+
+        def read_other_padding(file, offset, size):
+            data = bytearray(read(file, offset, size))
+            if offset < leaf.end <= offset + size and os.fstat(file._fd).st_ino == inode:
+                data[leaf.end - 1 - offset] ^= 1
+            return bytes(data)
+
+        monkeypatch.setattr(DirectFile, "read", read_other_padding)
+        assert (await scrub(member))["kvorum_db_damaged"] == 1
+        await snapshot(client)
+        await member.server.api.defragment()
+        assert (await scrub(member))["kvorum_db_damaged"] == 0
+
+
 async def test_scrub_finds_a_damaged_branch_that_only_a_snapshot_would_read(tmp_path):
     async with filled(tmp_path) as (member, client):
         (branch,) = [one for one in places_of(database_of(member)) if one.kind == "branch"]
@@ -261,7 +340,7 @@ async def test_scrub_finds_a_damaged_branch_that_only_a_snapshot_would_read(tmp_
 
 
 @pytest.mark.slow
-async def test_damaged_members_keep_the_quorum_and_hand_over_the_leadership_once(tmp_path):
+async def test_members_that_are_all_damaged_keep_the_quorum_and_give_no_copy(tmp_path):
     async with cluster_of_three(tmp_path, backend_batch_interval_s=0.01) as members:
         leader = members[0]
         async with Client([url for one in members for url in one.client_urls]) as client:
@@ -273,16 +352,11 @@ async def test_damaged_members_keep_the_quorum_and_hand_over_the_leadership_once
                 damage(member, key)
             await scrub(leader)
             assert [await is_ok(leader, path) for path in ("/readyz", "/livez")] == [False, True]
-            await async_wait_until(lambda: not leader.server.node.is_leader())
+            servers = [member.server for member in members]
             for member in members:
                 await scrub(member)
-            damages = [one.server.maintenance.damage for one in members]
-            await async_wait_until(
-                lambda: any(
-                    one.server.node.is_leader() and state._has_handed_over
-                    for one, state in zip(members, damages, strict=True)
-                )
-            )
+            await async_wait_until(lambda: all(one._repair._obstacle for one in members))
+            assert [member.server for member in members] == servers
             for key in KEYS:
                 assert (await client.kv.get(key)).kvs[0].value == value_of(key)
 

@@ -84,7 +84,7 @@ def replace_files(data: Path, other: Path) -> None:
 
 async def wait_idle(member: Member) -> None:
     """Wait for the purge and the preallocation that follow a start."""
-    trigger = member.server._snapshotter
+    trigger = member.server.snapshotter
     await async_wait_until(lambda: not trigger._needs_purge and trigger._wal._pipeline._ready)
     await put(member.server, b"idle")  # the WAL thread works in order
 
@@ -140,7 +140,7 @@ async def test_member_without_its_files_touches_no_others(
             await server.maintenance.defragmenter.defragment()
         await server.maintenance.index_saver._save()
         await put(server, b"own")
-        server._snapshotter.want(leave_log=False)
+        server.snapshotter.want(leave_log=False)
         await async_wait_until(server.node.is_stopped)  # its WAL thread has failed
         server.state.backend.put(META, b"still", b"committed")
         assert await saved_revision(member, data.with_name("snapshot")) == 3
@@ -279,7 +279,7 @@ async def test_moved_leader_sends_its_own_database(tmp_path: Path, other: Path) 
     async with cluster_of_three(tmp_path, **options) as (leader, follower, _):
         await follower.stop()
         await put_many(leader.server, 30)
-        await async_wait_until(lambda: leader.server._snapshotter._storage.first_index() > 20)
+        await async_wait_until(lambda: leader.server.snapshotter._storage.first_index() > 20)
         swap(leader.config.data_path, other)
         await asyncio.wait_for(follower.start(), TIMEOUT_S)
         assert follower.server.state.store.hash_kv(0) == leader.server.state.store.hash_kv(0)

@@ -11,6 +11,7 @@ from types import SimpleNamespace
 from typing import Any
 
 from kvorum.config.config import Config
+from kvorum.peer.copies import CopyInbox
 from kvorum.peer.options import PeerLimits, PeerOptions
 from kvorum.peer.peer import Peer
 from kvorum.peer.service import PeerService, not_started
@@ -132,7 +133,9 @@ class Endpoint:
         )
         self.transport = PeerTransport(self.port, options, log)
         handler = SimpleNamespace(cluster_id=CLUSTER_ID)  # no test needs an answer of the member
-        service = self.service = PeerService(self.transport, self.port, handler, log)
+        service = self.service = PeerService(
+            self.transport, self.port, handler, handler, CopyInbox(log), log
+        )
         self.listener = Listener(
             [socket],
             not_started,

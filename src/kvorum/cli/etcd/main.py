@@ -32,6 +32,7 @@ from kvorum.threads import NO_THREAD
 _SIGNALS = (signal.SIGTERM, signal.SIGINT)
 _START_S = 90
 """systemd's default `TimeoutStartSec`."""
+_EXTEND_INTERVAL_S = 5.0
 _CONVERSION_BYTES_PER_S_MIN = 5 << 20
 
 
@@ -52,7 +53,12 @@ async def serve(member: Member, log: Logger) -> int:
     for number in _SIGNALS:
         loop.add_signal_handler(number, on_signal, number)
     starting = asyncio.ensure_future(member.start())
-    await asyncio.wait((starting, signalled), return_when=asyncio.FIRST_COMPLETED)
+    while not (starting.done() or signalled.done()):
+        await asyncio.wait(
+            (starting, signalled), timeout=_EXTEND_INTERVAL_S, return_when=asyncio.FIRST_COMPLETED
+        )
+        if member.is_repairing:  # a killed start would begin its download anew
+            _extend_start_timeout(_START_S)
     if not starting.done():
         starting.cancel()
         await asyncio.wait((starting,))
@@ -96,12 +102,17 @@ def log_removed(log: Logger, error: RemovedError) -> int:
     return EXIT_OK
 
 
-def _extend_start_timeout(database: Path) -> None:
+def _extend_start_timeout(wanted_s: int) -> None:
+    if sd_notify.is_listening():
+        with suppress(OSError):  # then systemd waits as long as it was told to
+            sd_notify.notify(f"EXTEND_TIMEOUT_USEC={wanted_s * 1_000_000}")
+
+
+def _allow_for_conversion(database: Path) -> None:
     """Have systemd wait for the conversion of old data, which starts over if it is killed."""
     if sd_notify.is_listening() and is_lmdb(database):
-        with suppress(OSError):  # then systemd waits as long as it was told to
-            wanted_s = _START_S + database.stat().st_size // _CONVERSION_BYTES_PER_S_MIN
-            sd_notify.notify(f"EXTEND_TIMEOUT_USEC={wanted_s * 1_000_000}")
+        with suppress(OSError):
+            _extend_start_timeout(_START_S + database.stat().st_size // _CONVERSION_BYTES_PER_S_MIN)
 
 
 def _go_name(number: signal.Signals) -> str:
@@ -122,7 +133,7 @@ def main(argv: Sequence[str] | None = None) -> None:
     log.route_libraries()
     route_warnings(log.logger)
     raise_file_limit()
-    _extend_start_timeout(config.snap_path / "db")
+    _allow_for_conversion(config.snap_path / "db")
     code = run_loop(serve(Member(config, log.logger), log.logger))
     gc.freeze()  # skips the final GC pass over the member's state
     die_of_interrupts()  # the loop has restored Python's handler

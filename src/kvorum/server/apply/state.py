@@ -11,7 +11,6 @@ import asyncio
 import dataclasses
 from collections.abc import Callable, Sequence
 from functools import partial
-from pathlib import Path
 from typing import Any, Final
 
 from kvorum.auth import ROOT, AuthInfo, Authorizer, AuthStore
@@ -117,7 +116,9 @@ class State:
         )
         self._open_users(options, emulates_36=rules is V3_6)
         self.auth.logouts.merge(opened.storage.snapshot().data)  # a crash may have come first
-        self._open_store(options, rules, opened.directories.snap / saved_index.NAME)
+        stored, opened.stored_index = opened.stored_index, None
+        index_path = opened.directories.snap / saved_index.NAME
+        self._open_store(options, rules, stored or open_index(self.backend, rules, index_path, log))
         self.hub = WatchHub(
             self.store,
             header=self.headers.at,
@@ -135,7 +136,7 @@ class State:
         if self.auth.enabled:
             self.applier.authorize_anonymous_proposals()
 
-    def _open_store(self, options: ServerOptions, rules: Rules, index_path: Path) -> None:
+    def _open_store(self, options: ServerOptions, rules: Rules, stored: StoredIndex) -> None:
         """Call it after the lessor is made: the store attaches keys to leases."""
         self.store = Store(
             self.backend,
@@ -144,7 +145,7 @@ class State:
                 rules, hash_compactions=rules.hash_compactions or options.compact_hash_check
             ),
             on_compacted=self._compacted,
-            stored=open_index(self.backend, rules, index_path, self._log),
+            stored=stored,
         )
         self.compaction_pace = CompactionPace(
             self.store, options.compaction_batch_limit, options.compaction_sleep_interval_s

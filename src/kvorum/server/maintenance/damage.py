@@ -1,10 +1,11 @@
 """What a member does once it knows that its database is damaged.
 
-Each read that meets the damage fails by itself, with `Unavailable`. The member goes on voting, so
-damage never costs a quorum. But if there are other voters, it is not ready and hands over the
-leadership, because its snapshots would fail. Only a clean scrub ends that state.
+Each read that meets the damage fails by itself, with `Unavailable`. The member goes on voting. If
+there are other voters, it is not ready, and takes a peer's database (`embed.repair`). Otherwise
+only a clean scrub or a leader's snapshot ends that state.
 """
 
+import asyncio
 from collections.abc import Callable
 from contextlib import suppress
 from typing import Any, Final
@@ -18,47 +19,34 @@ from kvorum.storage.damage import DamagedRowError
 
 LOGGED_MAX: Final = 100
 """Further places are not logged."""
-REPLACE: Final = "replace this member with `kvorum member replace`"
-RESCUE: Final = (
-    "restore a backup, or rescue the sound rows with `kvorum restore --from-data-dir`;"
-    " `kvorum member replace` needs other voters"
-)
+REPAIR: Final = "none while a peer has a sound database: this member takes a copy"
+RESCUE: Final = "compact the row away, restore a backup, or run `kvorum restore --from-data-dir`"
 
 
 class Damage:
     """Whether the database is known to be damaged.
 
-    Args:
-        hand_over: starts a transfer of the leadership, if this member has it and another can take
-            it. Returns whether it did.
-
     Attributes:
         reports_count: how often damage has been met since the start.
+        found: set while the damage is known.
     """
 
-    def __init__(
-        self,
-        store: Store,
-        *,
-        is_only_voter: Callable[[], bool],
-        hand_over: Callable[[], bool],
-        log: Logger,
-    ) -> None:
+    def __init__(self, store: Store, *, is_only_voter: Callable[[], bool], log: Logger) -> None:
         self._store = store
         self._is_only_voter = is_only_voter
-        self._hand_over = hand_over
         self._log = log
         self._logged: set[str] = set()
-        self._has_handed_over = False
         self.reports_count = 0
+        self.found = asyncio.Event()
 
     @property
     def is_known(self) -> bool:
-        return bool(self._logged)
+        return self.found.is_set()
 
     def report(self, error: CorruptionError) -> None:
         """Take note of damage. Each place is logged once."""
         self.reports_count += 1
+        self.found.set()
         if error.reason in self._logged or len(self._logged) >= LOGGED_MAX:
             return
         self._logged.add(error.reason)
@@ -67,7 +55,7 @@ class Damage:
             path=str(self._store.backend.path),
             error=error.reason,
             **(self._describe(*error.row) if isinstance(error, DamagedRowError) else {}),
-            remedy=RESCUE if self._is_only_voter() else REPLACE,
+            remedy=RESCUE if self._is_only_voter() else REPAIR,
         )
 
     def _describe(self, row: bytes, stored: bytes) -> dict[str, Any]:
@@ -79,13 +67,8 @@ class Damage:
         return {}
 
     def end(self) -> None:
-        """Take note of a clean scrub."""
+        """Take note of a clean scrub, or of a new database."""
         if self.is_known:
             self._log.info("the database is no longer damaged")
         self._logged.clear()
-        self._has_handed_over = False
-
-    def round(self) -> None:
-        """Hand over the leadership only once, since all members may be damaged."""
-        if self.is_known and not self._has_handed_over:
-            self._has_handed_over = self._hand_over()
+        self.found.clear()

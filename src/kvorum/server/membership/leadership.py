@@ -6,6 +6,7 @@ Source: etcd server (MoveLeader, TransferLeadership, parseProposeCtxErr); docs/f
 
 import asyncio
 from collections.abc import Callable, Collection
+from math import inf
 from typing import Final, Protocol
 
 from kvorum.clock import monotonic_s
@@ -33,6 +34,8 @@ LEADERLESS_MAX: Final = 3
 
 Reopening them is expensive. Source: etcd api/v3rpc (maxNoLeaderCnt).
 """
+DAMAGE_TRANSFER_PAUSE_S: Final = 60.0
+"""If all voters are damaged, the leadership circles for as long as a member needs a snapshot."""
 TRANSFER_TOOK_TOO_LONG: Final = "etcdserver: request timed out, leader transfer took too long"
 
 
@@ -81,6 +84,8 @@ class Leadership:
         self._leader_id = 0
         self._elected_s = 0.0
         self._leaderless = 0
+        self._damage_transferee_id = own_id
+        self._damage_transfer_s = -inf
         self.on_leader_lost: Callable[[], None] = _noop
         """Called after `LEADERLESS_MAX` election timeouts without a leader, and after each further
         one: a withdrawn member's keep-alive streams can lose their leader later than the others.
@@ -161,15 +166,28 @@ class Leadership:
 
     def transfer_on_stall(self, waited_s: float) -> None:
         """Start a transfer, because this leader's disk has been stalled for `waited_s`."""
-        self._start_transfer("WAL writes are stalled", waited=duration_text(waited_s))
+        reason, waited = "WAL writes are stalled", duration_text(waited_s)
+        self._start_transfer(self._choose_transferee(), reason, waited=waited)
 
-    def transfer_on_damage(self) -> bool:
-        """Start a transfer if this member leads, and return whether one has started."""
+    def transfer_on_damage(self, first_index: int) -> None:
+        """Start a transfer if this member leads, because damage has made a snapshot fail.
+
+        The voters that need no snapshot, as of the log's `first_index`, take turns by their IDs. So
+        two damaged ones never pass the leadership only between them.
+        """
+        now_s, matched = monotonic_s(), self._node.matched()
         is_leader = self._node.leader_id() == self._own_id
-        return is_leader and self._start_transfer("this member is damaged")
+        if not is_leader or now_s < self._damage_transfer_s + DAMAGE_TRANSFER_PAUSE_S:
+            return
+        transferee = min(
+            (one for one in self._reachable_voters() if matched.get(one.id, 0) >= first_index - 1),
+            key=lambda one: (one.id <= self._damage_transferee_id, one.id),
+            default=None,
+        )
+        if transferee and self._start_transfer(transferee, "this member is damaged"):
+            self._damage_transferee_id, self._damage_transfer_s = transferee.id, now_s
 
-    def _start_transfer(self, reason: str, **fields: str) -> bool:
-        transferee = self._choose_transferee()
+    def _start_transfer(self, transferee: Member | None, reason: str, **fields: str) -> bool:
         if transferee is None or self._node.is_transferring():
             return False
         self._log.warn(
@@ -181,17 +199,19 @@ class Leadership:
         self._node.transfer_leader(transferee.id)
         return True
 
+    def _reachable_voters(self) -> list[Member]:
+        return [
+            member
+            for member in self._cluster.voters()
+            if member.id != self._own_id and self._connectivity.is_reachable(member.id)
+        ]
+
     def _choose_transferee(self) -> Member | None:
         """Return the longest-connected of the voters that have stored the most entries.
 
         Stock goes by the connection alone, but a member whose disk is stalled stays connected.
         """
-        matched = self._node.matched()
-        peers = [
-            member
-            for member in self._cluster.voters()
-            if member.id != self._own_id and self._connectivity.is_reachable(member.id)
-        ]
+        matched, peers = self._node.matched(), self._reachable_voters()
         newest = max((matched.get(peer.id, 0) for peer in peers), default=0)
         return self._connectivity.longest(
             peer for peer in peers if matched.get(peer.id, 0) == newest

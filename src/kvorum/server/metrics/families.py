@@ -312,7 +312,13 @@ SPACE: tuple[Family, ...] = (
 """Kvorum only: see `server.maintenance.quota_forecast`."""
 
 SCRUB: tuple[Family, ...] = (
-    gauge("kvorum_db_damaged", "1 from when damage in the database is met until a clean scrub."),
+    gauge("kvorum_db_damaged", "1 from when damage in the database is met until it is gone."),
+    gauge("kvorum_db_repairing", "1 while a damaged member takes a peer's database unhindered."),
+    gauge(
+        "kvorum_db_last_repair_timestamp_seconds",
+        "Unix time at which the member last replaced its damaged database; 0 if it never has.",
+        "path",
+    ),
     gauge(
         "kvorum_db_leaves_without_checksums",
         "Leaf pages that another program wrote, and that have no checksums yet.",
@@ -322,7 +328,7 @@ SCRUB: tuple[Family, ...] = (
         "Unix time at which the last scrub of the database ended; 0 before the first.",
     ),
 )
-"""Kvorum only: see `server.maintenance.scrubber`."""
+"""Kvorum only: see `server.maintenance.scrubber` and `embed.repair`."""
 
 MEMBER_FAMILIES: tuple[Family, ...] = (
     *SERVER,

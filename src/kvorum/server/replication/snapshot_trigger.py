@@ -74,7 +74,7 @@ class SnapshotTrigger:
         self._is_taking_requested = False
         """Whether the snapshot that is sealed or being written was requested."""
         self._sealed: _Sealed | None = None
-        self._writing = False
+        self._writing = self.is_held = False
         self._needs_purge = True
         """A leader's snapshot, or a crash, may have left old files."""
         self.conf_state = opened.storage.initial_state()[1]
@@ -102,11 +102,19 @@ class SnapshotTrigger:
     def is_owed(self) -> bool:
         """Whether a requested snapshot can be taken, and is not durable yet."""
         return self._is_taking_requested or (
-            self._is_requested and self._applied_index > self._index
+            self._is_requested and self._applied_index > self._index and not self.is_held
         )
 
+    def hold(self) -> int:
+        """Begin no snapshot until `release`. Returns the index of the newest that has begun."""
+        self.is_held = True
+        return self._index if self._sealed is None else self._sealed.last_index
+
+    def release(self) -> None:
+        self.is_held = False
+
     def _is_due(self) -> bool:
-        if self._sealed is not None or self._writing:
+        if self._sealed is not None or self._writing or self.is_held:
             return False
         count = self._applied_index - self._index
         return count > (0 if self._is_requested else self._options.snapshot_count)

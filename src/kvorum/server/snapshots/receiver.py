@@ -122,6 +122,35 @@ class Received(NamedTuple):
     stored: StoredIndex
 
 
+async def open_received(download: Path, snapshot: Snapshot, *, fsync: bool) -> Received:
+    """Validate another member's database, build its key index, and make it complete and durable.
+
+    Raises:
+        KvorumError: it is invalid.
+        OSError: it cannot be saved.
+    """
+
+    def complete() -> None:
+        engine.prepare()
+        complete_database(engine, snapshot)
+
+    engine = Engine(download, fsync=fsync)
+    try:
+        await run_steps(engine.load(), Background.SNAPSHOT)
+        with BoltFile.open(download, lock=False) as database:
+            await run_steps(check_rows(database, but=KEY.name), Background.SNAPSHOT)
+            stored = await run_steps(read_index(database), Background.SNAPSHOT)
+        await run_to_completion(asyncio.to_thread(complete))
+    except CorruptionError as error:
+        engine.close()
+        advice = "the sender's database is damaged, or the transfer has changed it"
+        raise CorruptionError(error.path, error.offset, error.reason, advice) from error
+    except BaseException:
+        engine.close()
+        raise
+    return Received(engine, stored)
+
+
 Replaced = Callable[[Received, Snapshot], KeyIndex]
 """Installs a database, given its snapshot. Returns the old key index."""
 
@@ -157,26 +186,15 @@ class SnapshotInstaller:
             KvorumError: it is invalid.
             OSError: it cannot be saved.
         """
-        engine = Engine(download, fsync=self._fsync)
+        received = await open_received(download, snapshot, fsync=self._fsync)
+        index = snapshot.metadata.index
         try:
-            await run_steps(engine.load(), Background.SNAPSHOT)
-            with BoltFile.open(download, lock=False) as database:
-                await run_steps(check_rows(database, but=KEY.name), Background.SNAPSHOT)
-                stored = await run_steps(read_index(database), Background.SNAPSHOT)
-            await run_to_completion(asyncio.to_thread(self._store, engine, snapshot))
-        except CorruptionError as error:
-            engine.close()
-            advice = "the sender's database is damaged, or the transfer has changed it"
-            raise CorruptionError(error.path, error.offset, error.reason, advice) from error
+            path = received_database(self.directory, index)
+            await run_to_completion(asyncio.to_thread(received.engine.rename, path))
         except BaseException:
-            engine.close()
+            received.engine.close()
             raise
-        self._received[snapshot.metadata.index] = Received(engine, stored)
-
-    def _store(self, engine: Engine, snapshot: Snapshot) -> None:
-        engine.prepare()
-        complete_database(engine, snapshot)
-        engine.rename(received_database(self.directory, snapshot.metadata.index))
+        self._received[index] = received
 
     def forget_unused(self, needed: Collection[int]) -> None:
         """Delete all received databases, except those at the indexes that Raft still needs."""

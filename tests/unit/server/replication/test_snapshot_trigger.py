@@ -42,7 +42,7 @@ def files_of(folder: Path) -> list[Path]:
 
 async def fill(server: EtcdServer, rounds: int = 12) -> None:
     """Write enough for a snapshot, so many times, and wait for each."""
-    snapshotter = server._snapshotter
+    snapshotter = server.snapshotter
 
     async def has_snapshot_after(index: int) -> bool:
         # A snapshot starts with a backend commit, and not while another is being written.
@@ -65,7 +65,7 @@ async def test_snapshots_follow_count_and_old_ones_are_purged(tmp_path: Path) ->
         await fill(server)
         assert 1 <= len(files_of(tmp_path)) <= 2
         newest = max(SnapshotFiles(tmp_path / "member" / "snap").indexes(), default=None)
-        assert newest == server._snapshotter._index > 600
+        assert newest == server.snapshotter._index > 600
         storage = server.node._storage
         assert storage.first_index() >= newest - 10, "the log in memory is compacted too"
         assert storage.last_index() - storage.first_index() < 200
@@ -81,12 +81,12 @@ async def test_snapshot_needs_no_further_write(tmp_path: Path) -> None:
     async with running(tmp_path, **SMALL) as server:
         await put_many(server, 60)
         await async_wait_until(lambda: files_of(tmp_path))
-        assert server._snapshotter._index == server.state.applied.index
+        assert server.snapshotter._index == server.state.applied.index
 
 
 async def test_snapshot_in_progress_makes_no_second_one_due(tmp_path: Path) -> None:
     async with running(tmp_path, **SMALL) as server:
-        snapshotter, index = server._snapshotter, server.state.applied.index + 51
+        snapshotter, index = server.snapshotter, server.state.applied.index + 51
         snapshotter.applied(index)
         assert snapshotter._is_due()
         snapshotter.sealing(index, 1, server.state.cluster)
@@ -106,7 +106,7 @@ async def test_snapshot_count_counts_entries_that_change_no_row(tmp_path: Path) 
 
 async def test_snapshot_due_during_the_previous_one_needs_no_further_entry(tmp_path: Path) -> None:
     async with running(tmp_path, **SMALL) as server:
-        snapshotter, backend = server._snapshotter, server.state.backend
+        snapshotter, backend = server.snapshotter, server.state.backend
         snapshotter.advance = lambda node: None
         for _ in range(2):
             await put_many(server, 60)
@@ -119,18 +119,18 @@ async def test_snapshot_drops_whole_log_when_requested(server: EtcdServer) -> No
     await put_many(server, 20)
     index, storage = server.state.applied.index, server.node._storage
     assert storage.first_index() == 1
-    server._snapshotter.want(leave_log=True)
+    server.snapshotter.want(leave_log=True)
     await put(server, b"nudge")
     await async_wait_until(lambda: storage.first_index() > index)
-    assert storage.first_index() == server._snapshotter._index + 1
-    assert not server._snapshotter._leaves_log
+    assert storage.first_index() == server.snapshotter._index + 1
+    assert not server.snapshotter._leaves_log
 
 
 async def test_restart_resumes_from_newest_snapshot(tmp_path: Path) -> None:
     async with running(tmp_path, **SMALL) as server:
         await fill(server)
         await put(server, b"last")
-        before, index = rows(server), server._snapshotter._index
+        before, index = rows(server), server.snapshotter._index
     with closing(open_member(options_of(tmp_path), founding, NO_LOG)) as opened:
         assert opened.snapshot_index == index
         assert opened.storage.first_index() == index + 1
@@ -189,7 +189,7 @@ async def test_memory_log_is_bounded_despite_high_count_from_36(
             server.node.transport = SimpleNamespace(send=lambda _: None)
             server.node.apply_conf_change(ConfChange(0, ConfChangeType.ADD_LEARNER_NODE, 7))
         await put_many(server, 200)
-        server._snapshotter.advance(server.node)
+        server.snapshotter.advance(server.node)
         storage = server.node._storage
         kept = storage.last_index() - storage.first_index() + 1
         assert 10 <= kept <= 15 if is_trimmed else kept > 200
@@ -213,7 +213,7 @@ async def test_trim_with_a_dead_follower_keeps_a_bounded_lag(
 
 async def test_log_is_not_compacted_past_an_unsent_snapshot(tmp_path: Path) -> None:
     async with running(tmp_path, **SMALL) as server:
-        node, snapshotter = server.node, server._snapshotter
+        node, snapshotter = server.node, server.snapshotter
         node.transport = SimpleNamespace(send=lambda _: None)
         await fill(server, rounds=1)
         node.apply_conf_change(ConfChange(0, ConfChangeType.ADD_LEARNER_NODE, 7))
@@ -232,7 +232,7 @@ async def test_snapshot_of_entries_that_a_stopped_node_has_not_stored(tmp_path: 
     asyncio.get_running_loop().set_exception_handler(lambda _, context: errors.append(context))
     async with cluster_of_three(tmp_path) as members:
         leader, follower = members[0].server, members[2].server
-        snapshotter, may_write = follower._snapshotter, threading.Event()
+        snapshotter, may_write = follower.snapshotter, threading.Event()
         # A follower that is still being probed would get no entry while its disk is blocked.
         await put(leader, b"first")
         index = leader.state.applied.index
@@ -265,6 +265,6 @@ async def test_trim_beside_a_leaders_snapshot_stays_within_the_stored_entries(
             patch.setattr(
                 follower.node.raw.raft.log.unstable, "offset", 1_000
             )  # as a snapshot does
-            follower._snapshotter._trim(follower.node)
+            follower.snapshotter._trim(follower.node)
             storage = follower.node._storage
             assert 10 < storage.first_index() <= storage.last_index() + 1

@@ -149,7 +149,7 @@ async def check_random_outages(rng: Random, directory: Path) -> int:
                 await write_randomly(rng, rng.choice([leader, follower]), kinds)
                 await cluster.wait_applied()
                 await wait_committed(follower.state.backend, lambda: False)
-            follower._snapshotter.advance(follower.node)
+            follower.snapshotter.advance(follower.node)
             stopped, leader = rng.sample([leader, follower], 2)
             await cluster.stop(stopped)
             follower, down = cluster.start(down.options.name), stopped
@@ -160,7 +160,7 @@ async def check_random_outages(rng: Random, directory: Path) -> int:
         for server in (leader, follower):
             await async_wait_until(
                 lambda server=server: (
-                    server.state.applied.index - server._snapshotter._index
+                    server.state.applied.index - server.snapshotter._index
                     <= options["snapshot_count"]
                 )
             )
