@@ -1,6 +1,5 @@
-"""A disk changes a bit in the database of a running member."""
+"""A disk changes a bit in the database of a member that cannot repair itself."""
 
-import json
 import os
 import signal
 from functools import partial
@@ -12,7 +11,6 @@ from tests.support.background import background_runs, start_with_printed_flags
 from tests.support.cluster import start_cluster
 from tests.support.commands import etcdctl
 from tests.support.ops_cli import FAILED, NOT_CHECKED, REFUSED, answer_of, kvorum
-from tests.support.params import extended
 from tests.support.runbook.endpoints import at
 from tests.support.runbook.writer import Writer
 from tests.support.servers import free_port, start_server
@@ -35,7 +33,13 @@ def database_of(member):
     return member.data_dir / "member/snap/db"
 
 
+def bar_repair(member):
+    """Make the next damage its second within a day."""
+    database_of(member).with_name("db.repaired").touch()
+
+
 def damage(member, number):
+    bar_repair(member)
     flip_after(database_of(member), b"balance of %d" % number)
     done = etcdctl(
         f"--endpoints={member.client_url}", "--command-timeout=1s", "get", f"/app/{number}"
@@ -56,7 +60,8 @@ def replace(cluster, begin, index):
     return run, start_with_printed_flags(cluster, "kvorum", run.command_of("m4"))
 
 
-@pytest.mark.parametrize("role", ["leader", extended("follower")])
+@pytest.mark.extended
+@pytest.mark.parametrize("role", ["leader", "follower"])
 def test_damaged_member_is_replaced_under_load(tmp_path, role):
     with (
         start_cluster() as cluster,
@@ -67,9 +72,8 @@ def test_damaged_member_is_replaced_under_load(tmp_path, role):
         index = (cluster.wait_leader() + (role == "follower")) % 3
         member = cluster.members[index]
         damage(member, 20)
-        assert "`kvorum member replace`" in member.wait_log("the database is damaged")
+        assert "less than a day ago" in member.wait_log("cannot repair the database")
         assert member.request("/readyz").status == 503
-        assert cluster.wait_leader(other_than=index) != index
         assert values_in([member.client_url, *cluster.endpoints]) == VALUES
         doctor = kvorum("doctor", at(cluster))
         assert doctor.returncode == FAILED, doctor.stdout + doctor.stderr
@@ -90,8 +94,10 @@ def test_manual_replaces_a_damaged_member_on_its_own_machine(operator):
     cluster = operator.cluster
     operator.start_cluster()
     fill(cluster.members)
+    bar_repair(cluster.members[2])
+    cluster.restart(2)
     damage(cluster.members[2], 20)
-    operator.open("operate/damaged-member.md", "Replace a damaged member")
+    operator.open("operate/damaged-member.md", "Replace the member on its own machine")
     operator.run(code=FAILED)
     cluster.stop(2)
     operator.run(on="m3")
@@ -121,10 +127,6 @@ def test_damaged_leader_is_relieved_so_that_a_new_member_gets_a_snapshot(tmp_pat
         fill(cluster.members)
         leader = cluster.wait_leader()
         damage(cluster.members[leader], 20)
-        cluster.wait_leader(other_than=leader)
-        status = cluster.members[leader].request("/v3/maintenance/status", "{}")
-        own_id = int(json.loads(status.text)["header"]["member_id"])
-        assert etcdctl(at(cluster), "move-leader", f"{own_id:x}").returncode == 0
         run, new = replace(cluster, begin, (leader + 1) % 3)
         run.wait_for_output("problems remain")
         assert values_in([cluster.members[new].client_url]) == VALUES
@@ -152,6 +154,7 @@ def test_backup_that_finds_damage_goes_on_with_another_member(tmp_path):
         leader = cluster.members[cluster.wait_leader()]
         for follower in (member for member in cluster.members if member is not leader):
             wait_until(partial(follower.metric, "kvorum_db_last_scrub_timestamp_seconds"))
+            bar_repair(follower)
             flip_after(database_of(follower), b"balance of 20")
         backup = kvorum("backup", "--once", at(cluster), f"--store={tmp_path}")
         assert backup.returncode == 0, backup.stderr
@@ -171,6 +174,7 @@ def test_comparison_that_finds_damage_names_the_member(words, code, text):
         fill(cluster.members)
         member = cluster.members[2]
         wait_until(partial(member.metric, "kvorum_db_last_scrub_timestamp_seconds"))
+        bar_repair(member)
         flip_after(database_of(member), b"balance of 20")
         done = kvorum(*words, at(cluster))
         output = done.stdout + done.stderr

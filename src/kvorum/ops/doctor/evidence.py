@@ -16,6 +16,7 @@ from kvorum.ops.doctor.findings import Finding
 from kvorum.ops.doctor.member_tls import check_member_tls
 from kvorum.ops.doctor.peer_access import check_peer_access
 from kvorum.ops.doctor.peer_urls import check_peer_urls
+from kvorum.ops.doctor.repairs import find_stopped_for_repair
 from kvorum.ops.doctor.tokens import probe_token
 from kvorum.ops.errors import RefusedError
 from kvorum.ops.http_probes import HttpProbe, fetch, presented_certificate, probe_member
@@ -60,6 +61,8 @@ class Evidence:
     peer_access: list[Finding] = field(default_factory=list)
     member_tls: list[Finding] = field(default_factory=list)
     event_loops: list[Finding] = field(default_factory=list)
+    stopped_for_repair: set[int] = field(default_factory=set)
+    """The IDs of the members that are unreachable because they take a peer's database."""
 
 
 async def collect_evidence(
@@ -91,6 +94,9 @@ async def _collect(
     view = await fetch_cluster_status(client)
     reached = [member for member in view.members if member.status is not None]
     verify = client.transport.options.verify_tls
+    get = partial(fetch, verify=verify)
+    # At once: a repair may end within seconds, and the member would then pass for lost.
+    stopped_for_repair = await find_stopped_for_repair(view, partial(get, tls=tls))
     plain = await asyncio.gather(
         *(
             asyncio.to_thread(probe_member, member.endpoint, tls, verify=verify)
@@ -111,7 +117,6 @@ async def _collect(
     }
     settings = {member.id: _settings(view, member, probes[member.id]) for member in reached}
     unpatched = [*await find_unpatched(client, view, probes), *find_leaking(view, probes)]
-    get = partial(fetch, verify=verify)
     loops = asyncio.gather(  # before the comparison, which is a load of our own
         *(
             check_event_loop(one.label, partial(get, one.endpoint, "/metrics", tls))
@@ -131,6 +136,7 @@ async def _collect(
         else None,
         busiest=busiest,
         event_loops=event_loops,
+        stopped_for_repair=stopped_for_repair,
         busy_s=busy_s,
         peer_certificates=certificates,
         unpatched=await exposed(client, view, unpatched),

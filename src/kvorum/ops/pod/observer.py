@@ -98,7 +98,7 @@ class Observer:
         pod = self._pod
         if quorum is None:
             is_at_stake = pod.relies_on_auth and not is_running
-            return is_at_stake and not volume.is_auth_enabled(pod.directories.data)
+            return is_at_stake and volume.is_auth_enabled(pod.directories.data) is False
         if (await quorum.client.auth.status()).enabled:
             return False
         self._log("warning: authentication is off; the root password enables it in a new cluster")

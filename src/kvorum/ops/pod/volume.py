@@ -10,7 +10,6 @@ from pathlib import Path
 
 from kvorum.cluster.bootstrap import Bootstrap
 from kvorum.datadir.dump_requests import decoded_metadata
-from kvorum.datadir.inputs import open_input
 from kvorum.datadir.staging import Staging
 from kvorum.durable import fsync_directory
 from kvorum.errors import ConfigError, CorruptionError, DecodeError
@@ -18,6 +17,8 @@ from kvorum.ops.errors import OperationError
 from kvorum.ops.pod.facts import Ids
 from kvorum.proto.etcdserver_pb2 import Metadata
 from kvorum.storage.buckets import AUTH, AUTH_ENABLED
+from kvorum.storage.damage import DamageError
+from kvorum.storage.files import NotADatabaseError, open_database
 from kvorum.wal import Wal
 from kvorum.wal.reader import read_metadata
 
@@ -89,12 +90,21 @@ def read_ids(data_dir: Path) -> Ids | None:
     )
 
 
-def is_auth_enabled(data_dir: Path) -> bool:
-    """Return whether a stopped member has a readable database, with authentication on."""
+def is_auth_enabled(data_dir: Path) -> bool | None:
+    """Return whether authentication is on in a stopped member's database.
+
+    None means that the database is damaged or lost, so that the member will take a peer's.
+    """
+    database = database_of(data_dir)
+    if not _exists(database) or not database.stat().st_size:
+        # Without a Raft snapshot, the member would start on a new database instead.
+        return None if any(database.parent.glob("*.snap")) else False
     try:
-        with open_input(database_of(data_dir)) as database:
-            return database.get(AUTH.name, AUTH_ENABLED) == b"\x01"
-    except FileNotFoundError, ConfigError, CorruptionError:
+        with open_database(database) as opened:
+            return opened.get(AUTH.name, AUTH_ENABLED) == b"\x01"
+    except DamageError, NotADatabaseError:
+        return None
+    except ConfigError, CorruptionError:
         return False
 
 
