@@ -19,12 +19,13 @@ from types import SimpleNamespace
 from typing import Any, Self
 
 from kvorum.config.config import Config
+from kvorum.datadir import repair
 from kvorum.mvcc import store
 from kvorum.proto import rpc_pb2 as rpc
 from kvorum.proto.raftpb import Message, MessageType
 from kvorum.server import bootstrap
 from kvorum.wal import Wal
-from tests.simulation import limits, situations
+from tests.simulation import damage, limits, situations
 from tests.simulation.checks import bounds, guards, read_indexes, readiness, stalls
 from tests.simulation.checks.audits import Audits
 from tests.simulation.checks.durability import Disks
@@ -153,6 +154,7 @@ class Simulation:
         guards.install(patches, self.kernel)
         stalls.install(patches, self.kernel)
         readiness.install(patches, self.kernel)
+        damage.install(patches, self)
         Links(self)
         for path, value in self.settings.constants.items():
             limits.shrink(patches, path, value)
@@ -161,7 +163,8 @@ class Simulation:
             early_cuts.install(patches, self.kernel)
         size = self.settings.segment_bytes
         create, reopen = (partial(one, segment_bytes=size) for one in (Wal.create, Wal.open))
-        patches.set(bootstrap, "Wal", SimpleNamespace(create=create, open=reopen))
+        for module in (bootstrap, repair):
+            patches.set(module, "Wal", SimpleNamespace(create=create, open=reopen))
 
     def _end_processes(self) -> None:
         """Run what killed processes left unfinished now, while the seams make it fail."""
@@ -217,9 +220,10 @@ class Simulation:
             apply(batch)
             durability.check_voters()
             self.configurations.note(observed)
-            with self.kernel.unmetered():
+            with self.kernel.unmetered(), damage.excused(observed):
                 oracle.check_applied(name, server)
-                self.audits.on_applied(name, server.state)
+                if not observed.is_damaged:
+                    self.audits.on_applied(name, server.state)
                 if observed.is_serving:
                     oracle.check_term(name, server)
 
@@ -248,10 +252,11 @@ class Simulation:
         self.member_ids[observed] = server.member_id
         observed.started_index = server.state.applied.index
         self.configurations.note(observed)
-        oracle.check_state(name, server)
+        with damage.excused(observed):
+            oracle.check_state(name, server)
         hub = server.state.hub
         hub.limits = replace(hub.limits, fragment_bytes_max=self.settings.fragment_bytes)
-        self.audits.observe(name, server.state)
+        self.audits.observe(observed)
         bounds.MemberBounds(self, observed)
         read_indexes.observe(name, node, self.disks.history)
         Space(self, observed)
@@ -309,6 +314,7 @@ class Simulation:
             self.run(0.05)
 
     def fail_liveness(self, detail: str) -> None:
+        damage.check_repairable(self)
         lines = [
             detail,
             *timeline.unfinished_tasks(self.kernel),

@@ -58,7 +58,7 @@ def lie(sim: Simulation, victim: Machine, rng: Random) -> None:
     rightly stop any later one.
     """
     durability, disk = sim.disks.of[victim], victim.disk
-    if durability.undamaged is None and durability.wal.stored.term:
+    if durability.undamaged is None and durability.wal.stored.term and not victim.was_damaged:
         image = disk.image()
         damaged = dict(image)
         if how := lies.draw(damaged, rng, disk.sector_bytes, spares_wal=True):

@@ -10,7 +10,7 @@ from random import Random
 from kvorum.mvcc import pins
 from kvorum.proto import rpc_pb2 as rpc
 from kvorum.proto.raftpb import Message, MessageType
-from tests.simulation import disk_faults
+from tests.simulation import damage, disk_faults
 from tests.simulation.clients.workload import draw_weights
 from tests.simulation.cluster import Simulation
 from tests.simulation.situations import situation
@@ -27,6 +27,7 @@ KINDS = {
     "torn_write": 2.0,
     "stopped_disks": 0.6,
     "lying_disk": 0.6,
+    "damaged_database": 1.5,
     "held_compaction": 0.8,
     **dict.fromkeys(("reset", "cut_clients", "pause_client"), 0.6),
     **dict.fromkeys(("full_disk", "failing_disk", "blackout"), 0.4),
@@ -174,6 +175,27 @@ class _Faults:
             disk_faults.lie(self._sim, victim, self._rng)
 
         return self._down([self._victim], stop)
+
+    @contextmanager
+    def damaged_database(self) -> Iterator[None]:
+        """Damage one or two members, running or not, and perhaps crash one during its repair."""
+        sim, rng = self._sim, self._rng
+        victims = [self._victim, rng.choice(self._all)][: rng.choice((1, 1, 2))]
+        for victim in victims:
+            state = rng.choice(("running", "running", "off", "lost"))
+            if damage.may_hit(sim, victim) and state != "running":
+                victim.kill(power_loss=True)
+            if damage.may_hit(sim, victim) and damage.database_of(victim).exists():
+                damage.lose(sim, victim) if state == "lost" else damage.hit(sim, victim, rng)
+                if rng.random() < 0.5:
+                    damage.scrub(victim)
+        chance = rng.choice((0, 0.1))
+
+        def chance_of(machine: Machine, *_: str) -> float:
+            return chance if machine.is_damaged and machine.server is None else 0
+
+        with disk_faults.crash_at_step(sim, [*dict.fromkeys(victims)], rng, chance_of, self._crash):
+            yield
 
     @contextmanager
     def crash_at_message(self) -> Iterator[None]:

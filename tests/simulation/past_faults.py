@@ -1,4 +1,7 @@
-"""Faults that Kvorum once had, as edits for `mutations`. The simulator may be tuned on these."""
+"""Faults that Kvorum once had or was designed against, as edits for `mutations`.
+
+The simulator may be tuned on these.
+"""
 
 _READS_BY_CONTEXT = """
 class ReadQueue:
@@ -30,6 +33,7 @@ class ReadQueue:
 
 class Unused:"""
 _NODE = "server/replication/node.py"
+_REPAIR = "datadir/repair.py"
 _CORE_CONFIG = "server/replication/core_config.py"
 _LEASES = "server/maintenance/lease_expiry.py"
 _LONG_READS = "server/scheduling/long_reads.py"
@@ -159,6 +163,27 @@ PAST_FAULTS = {
             "for _, read in waiting * (1 + (job in self._denied))]",
         ),
         ("mvcc/compaction.py", "monotonic() - self._blocked_s < pins.WAIT_S_MAX", "True"),
+    ],
+    # The traps of a repair.
+    "repair-takes-the-entrys-term": [
+        (_REPAIR, "term = max(state.term, term)", "term = max(state.term, place.term)")
+    ],
+    "repair-drops-later-entries": [
+        (
+            _REPAIR,
+            "max(state.commit, place.index)), [], must_sync=True)",
+            "max(state.commit, place.index)), "
+            "[one for one in contents.entries if one.index == max(state.commit, place.index)"
+            " and has_entry], must_sync=True)",
+        )
+    ],
+    "repair-takes-an-old-copy": [
+        ("server/api/copies.py", "state.applied.index < request.index_min", "False"),
+        (
+            _REPAIR,
+            "    if index < start.index:\n",
+            "    if index < start.index:\n        return True\n",
+        ),
     ],
     # Positions take turns, so they never meet, and each reads all later history on its own.
     "resumed-watches-starve": [

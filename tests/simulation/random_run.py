@@ -5,13 +5,13 @@ Of eight seeds, one runs a `steady_load` instead, and the command gives one to `
 
 import asyncio
 from collections.abc import Collection
-from contextlib import ExitStack
+from contextlib import ExitStack, suppress
 from math import inf
 from pathlib import Path
 
 from kvorum.proto import rpc_pb2 as rpc
 from kvorum.server.server import EtcdServer
-from tests.simulation import aiming, steady_load
+from tests.simulation import aiming, damage, steady_load
 from tests.simulation.checks import chores, guards, leaks, space
 from tests.simulation.clients import downgrades
 from tests.simulation.clients.applications import Applications
@@ -65,9 +65,10 @@ def run(sim: Simulation, skipped: Collection[int] = ()) -> None:
         if fault.number not in skipped:
             schedule(sim, fault, seconds)
     sim.run(seconds + 0.001)
-    if LASTING not in skipped and sim.kernel.rng("phases").random() < 0.35:
-        _check_majority_commits(sim)
-    _check_convergence(sim, workload, applications)
+    with suppress(damage.BeyondRepairError):
+        if LASTING not in skipped and sim.kernel.rng("phases").random() < 0.35:
+            _check_majority_commits(sim)
+        _check_convergence(sim, workload, applications)
 
 
 LASTING = -1
@@ -107,7 +108,9 @@ def _check_majority_commits(sim: Simulation) -> None:
 def _has_quorum(sim: Simulation, broken: Collection[Machine]) -> bool:
     """Return whether the others are a majority in every configuration that one of them may use."""
     members, oracle = sim.members(), sim.oracle
-    healthy = [one for one in members if one not in broken and one.has_joined]
+    healthy = [
+        one for one in members if one not in broken and one.has_joined and not one.is_damaged
+    ]
     oldest = min(
         (one.server.state.applied.index if one.server else 0 for one in healthy), default=0
     )
@@ -152,6 +155,7 @@ async def _serve_everywhere(sim: Simulation) -> None:
 def _check_convergence(sim: Simulation, workload: Workload, applications: Applications) -> None:
     sim.kernel.note("phase", "no more faults")
     sim.is_eventful = workload.is_running = False
+    damage.check_healed(sim)
     sim.run_until(lambda: all(task.done() for task in workload.tasks), "the clients finish")
     sim.wait(_commit(sim), "the cluster commits")
     applications.finish()

@@ -16,7 +16,9 @@ from pathlib import Path
 from random import Random
 from typing import Any
 
+from kvorum.datadir.repair import MARKER
 from kvorum.proto import rpc_pb2 as rpc
+from tests.simulation import damage
 from tests.simulation.checks.durability import SNAP
 from tests.simulation.cluster import Simulation
 from tests.simulation.disk_faults import tears_wal
@@ -26,7 +28,7 @@ from tests.simulation.world.machine import Machine
 
 OPERATIONS = (
     *("bootstrap", "join", "put", "cut", "snapshot", "receive", "defragment", "compact"),
-    *("save_index", "reconfigure", "restart_torn", "shut_down"),
+    *("save_index", "reconfigure", "restart_torn", "shut_down", "repair"),
 )
 FAULTS = ("power loss", "power loss", "power loss", "kill", "failed fsync")
 CUTS_MAX = 16
@@ -78,7 +80,7 @@ def run(
 
 
 def _draw_settings(rng: Random, operation: str) -> Settings:
-    takes_snapshots = operation in {"snapshot", "receive"} or rng.random() < 0.3
+    takes_snapshots = operation in {"snapshot", "receive", "repair"} or rng.random() < 0.3
     options = {
         "snapshot_count": rng.choice((1, 3)) if takes_snapshots else 1_000,
         "snapshot_catchup_entries": 1,
@@ -98,7 +100,7 @@ def _draw_settings(rng: Random, operation: str) -> Settings:
     if operation == "save_index" or rng.random() < 0.3:
         constants |= {f"{_SAVER}.ROWS_MIN": 1, f"{_SAVER}.PAUSE_S_MIN": 0.1}
     settings = Settings(options=options, constants=constants, segment_bytes=SEGMENT_BYTES)
-    voters = 3 if operation == "receive" else rng.choice((1, 3))
+    voters = 3 if operation in {"receive", "repair"} else rng.choice((1, 3))
     return replace(settings, voters=voters, disk_latency_s=rng.choice((0.0001, 0.002, 0.02)))
 
 
@@ -128,6 +130,7 @@ class _Trial:
             sim.restart(self._victim)
         elif self._is_cut:
             sim.run(0.5)  # until it notices the failed fsync
+        damage.check_healed(sim)
         self._settle()
         while learners := sim.oracle.model.now.members.keys() - sim.oracle.model.now.voters:
             self._remove(min(learners))
@@ -262,6 +265,20 @@ class _Trial:
         writer = sim.spawn(write())
         self._until(lambda: victim.server.state.applied.index >= index, "the member catches up")
         writer.cancel()
+
+    def _repair(self) -> None:
+        """The member runs, or has missed writes: then its WAL lacks the copy's last entry."""
+        sim, victim = self._sim, self._victim
+        (damage.database_of(victim).parent / MARKER).unlink(missing_ok=True)
+        self._call("KV/Put", self._request(VALUE_BYTES))
+        self._rest()
+        if is_behind := self._rng.random() < 0.6:
+            sim.crash(victim)
+            self._settle()
+        damage.hit(sim, victim, self._rng, "a page of garbage")
+        self._arm()
+        sim.restart(victim) if is_behind else damage.scrub(victim)
+        self._until(lambda: damage.is_healed(victim), "the repair")
 
     def _defragment(self) -> None:
         self._arm()

@@ -1,12 +1,14 @@
 """Asks a member's state machine, between two of its steps, what clients would seldom ask it."""
 
 from kvorum.server.apply.state import State
+from tests.simulation import damage
 from tests.simulation.checks import administration, caches, catch_up, divergence, turns
 from tests.simulation.checks.decisions import Decisions
 from tests.simulation.checks.index_saves import LateSave
 from tests.simulation.checks.replay import Replay
 from tests.simulation.situations import situation
 lazy from tests.simulation.cluster import Simulation
+lazy from tests.simulation.world.machine import Machine
 
 REVISIONS_PER_CATCH_UP = 6
 """At first. The interval grows with the history, so that a long run pays little more."""
@@ -21,15 +23,16 @@ class Audits:
         self._auth_revision = self._due_revision = self._compaction_steps = 0
         self._saves: dict[str, LateSave] = {}
 
-    def observe(self, name: str, state: State) -> None:
+    def observe(self, machine: Machine) -> None:
         """Read the batches between the steps of a compaction, which adds old keys to them."""
+        name, state = machine.name, machine.server.state
         step = state._compact_step
 
         def checked_step() -> None:
             step()
             if self._compaction_steps < COMPACTION_STEPS_MAX and len(state.backend._pending):
                 self._compaction_steps += 1
-                with self._kernel.unmetered():
+                with self._kernel.unmetered(), damage.excused(machine):
                     rows = caches.read_batches(state.backend, self._rng)
                     self._oracle.require_equal(name, state.applied.index, rows)
 

@@ -29,7 +29,7 @@ def compare(server: EtcdServer, model: Model, expected: Summary) -> Comparisons:
     yield from _leases(state, model, expected)
     yield from users(state.auth, expected.auth)
     yield from _cluster(state, expected)
-    yield "voters", sorted(server._snapshotter.conf_state.voters), sorted(expected.voters)
+    yield "voters", sorted(server.snapshotter.conf_state.voters), sorted(expected.voters)
     stored = [rpc.AlarmMember.FromString(key) for key, _ in _rows(state, ALARM)]
     yield "alarms", {*state.alarms.active()}, expected.alarms
     yield "stored alarms", {(one.memberID, one.alarm) for one in stored}, expected.alarms

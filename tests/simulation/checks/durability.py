@@ -14,6 +14,8 @@ from typing import Any
 import google_crc32c
 from google.protobuf.message import DecodeError
 
+from kvorum.datadir.repair import COPY
+from kvorum.embed.repair import DOWNLOAD
 from kvorum.errors import KvorumError
 from kvorum.mvcc.saved_index import MARK_BYTES, UnfitIndexError, read_saved
 from kvorum.proto import snap_pb2
@@ -54,7 +56,7 @@ LATE_INSTALL = situation("a start installs a leader's database")
 UNCOMMITTED_SNAPSHOT = situation("a snapshot record is durable before its commit", pairs=True)
 TRUNCATION = situation("a leader's entries replace others in the WAL")
 _COMPLETE = {".wal": WAL} | dict.fromkeys(
-    ("db", "db.keys", "db.logouts", ".snap", ".snap.db"), SNAP
+    ("db", COPY, "db.keys", "db.logouts", ".snap", ".snap.db"), SNAP
 )
 """The files that get their names only when they are complete, and their directories."""
 _NUMBERS = re.compile(r"[0-9a-f]{6,}-?|\d+")
@@ -92,8 +94,14 @@ class Disks:
         def checked_write(engine: Engine, batch: Any, write: Any = Engine.write):
             durability = self.of.get(kernel.thread.process.host)
             index = batch.rows[META.index].get(CONSISTENT_INDEX)
-            # A received database is a leader's, until the WAL has its snapshot.
-            if durability is not None and index and engine.path.name.startswith("db"):
+            # A received database is another member's, until the WAL has its index.
+            is_copy = engine.path.name == DOWNLOAD
+            if (
+                durability is not None
+                and index
+                and engine.path.name.startswith("db")
+                and not is_copy
+            ):
                 durability.check_commit(int.from_bytes(index, "big"))
             write(engine, batch)
 
@@ -258,7 +266,9 @@ class Durability:
         applied = self._consistent_index(snaps.get("db"), start[0])
         if applied > wal.stored.last[0]:
             return f"has a database at {applied}, beyond its WAL"
-        if applied < start[0]:
+        is_unreadable = not applied and self._machine.was_damaged  # a peer has to help
+        has_copy = start[0] <= self._consistent_index(snaps.get(COPY), start[0]) <= wal.commit
+        if applied < start[0] and not (is_unreadable or has_copy):
             received = snaps.get(f"{start[0]:016x}.snap.db")
             if "db" not in snaps or self._consistent_index(received, start[0]) < start[0]:
                 return f"has a database at {applied}, behind the snapshot {start}"

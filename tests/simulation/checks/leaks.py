@@ -45,7 +45,7 @@ def held(member: Machine) -> dict[str, object]:
         "temporary files": [
             path.name
             for path in sorted(server.options.snap_path.iterdir())
-            if path.name not in {"db", "db.keys", "db.logouts"}
+            if path.name not in {"db", "db.keys", "db.logouts", "db.repaired"}
             and path.suffix not in {".snap", ".broken"}
         ],
     }

@@ -7,6 +7,7 @@ be taken at any step, and does not disturb the run.
 import shutil
 import traceback
 from collections.abc import Callable
+from contextlib import suppress
 from dataclasses import replace
 from random import Random
 from typing import Any
@@ -48,7 +49,7 @@ class Copy:
         self._sim, self._original, self._options, self._rng = sim, machine.disk, options, rng
         self._history = sim.disks.history
         self._name = f"a copy of {machine}'s disk at {sim.kernel.now:.4f} s"
-        self._is_damaged = False
+        self._is_damaged = self._has_damaged_rows = machine.is_damaged
 
     def start_after_power_loss(self, promises: Promises) -> None:
         image = self._original.image(self._rng)
@@ -98,7 +99,8 @@ class Copy:
             sim.kernel.reach(TORN_COPY)
         check(Stored.of(opened.storage))
         self._history.check_storage(self._name, opened.storage)
-        sim.oracle.check_state(self._name, server)
+        with suppress(*[CorruptionError] * self._has_damaged_rows):
+            sim.oracle.check_state(self._name, server)
 
     def on_uncaught(self, error: BaseException) -> None:
         detail = "".join(traceback.format_exception(error))

@@ -5,6 +5,7 @@ from collections.abc import Iterator
 from kvorum import errors
 from kvorum.errors import Code, StatusError, WireError
 from kvorum.mvcc import pins
+from kvorum.proto.alarms import DATABASE_DAMAGED
 from tests.simulation.checks.access import KEY_REQUESTS, Visit
 from tests.simulation.model import answers, model_keys
 from tests.simulation.model.model import TTL_S_MAX, Summary
@@ -109,6 +110,8 @@ def is_explained(sim: Simulation, visit: Visit, error: WireError) -> bool:
     call, kind = visit.call, kind_of(error)
     if kind in _OVERLOAD_ERRORS:
         return True
+    if DATABASE_DAMAGED in str(error):
+        return call.machine.was_damaged
     if kind in _LEADER_ERRORS:
         return call.machine not in sim.members() or not is_quiet(sim, call.sent_s)
     if kind in _LEARNER_ERRORS:
@@ -138,7 +141,7 @@ def _is_explained_status(sim: Simulation, visit: Visit, error: StatusError) -> b
         return first.logged_out != last.logged_out or (has_own_salts and is_changed)
     if "reopen the stream" in error.message:
         return len({one.auth.enabled for one in answers.since(sim.oracle, call.applied_index)}) > 1
-    if error.status == Code.INTERNAL and call.machine.disk.errors:
+    if error.status == Code.INTERNAL and (call.machine.disk.errors or call.machine.was_damaged):
         return True
     if "not capable" in error.message:
         versions = {one.version for one in answers.since(sim.oracle, call.applied_index)}

@@ -14,13 +14,15 @@ from typing import Any
 from kvorum.cluster.versions import DowngradeError
 from kvorum.config.config import Config
 from kvorum.embed import member as embed
+from kvorum.embed import repair
 from kvorum.embed.listeners import ClientServices
 from kvorum.errors import ConfigError, CorruptionError
 from kvorum.logs.logger import Event, Logger
 from kvorum.rpc.metrics.process import GcPauses
 from kvorum.server.server import EtcdServer, RemovedError
+from kvorum.storage.committer import CommitFailedError
 from kvorum.wal import WalFailedError
-from tests.simulation import disk_faults
+from tests.simulation import damage, disk_faults
 from tests.simulation.model.model import minor_of
 from tests.simulation.settings import draw_own_options
 from tests.simulation.world.disk import Disk
@@ -34,8 +36,9 @@ lazy from tests.simulation.cluster import Simulation
 RESTART_S = 1.0
 JOIN_REFUSALS = ("cannot fetch cluster info", "error validating peerURLs", "incompatible with")
 """A member cannot join while its peers are unreachable, or do not know of it yet."""
+DAMAGED = "the database is damaged"
 INTERNAL_ERRORS = (
-    "the database is damaged",
+    DAMAGED,
     "failed to handle a request",
     "failed to handle a peer request",
     "a stream reader crashed",
@@ -49,6 +52,7 @@ class Machine:
     holds: the supervisor starts the member only while this is 0.
     version: the emulated version of its next start.
     is_serving: the member accepts clients.
+    is_damaged: its database was damaged, and has not been seen sound since.
     started_index: what its process had applied when it started.
     troubled_until_s: the end of the last fault of its process or disk.
     heard_s: when each peer sent the newest message that has arrived here.
@@ -75,7 +79,8 @@ class Machine:
         self.outbox: Outbox
         self.stalls: Stalls
         self.is_powered = True
-        self.has_started = self.has_joined = False
+        self.has_started = self.has_joined = self.has_served = False
+        self.is_damaged = self.was_damaged = False
         self.is_serving = self.is_removed = False
         self.holds = self.power_losses = self.started_index = 0
         self.troubled_until_s = 0.0
@@ -159,6 +164,10 @@ class Machine:
         self.process = self.loop = self.server = None
         self.kernel.after(RESTART_S, self.start)
 
+    def forget_server(self) -> None:
+        self._sim.graveyard.append(self.server)
+        self.server = None
+
     # In the process.
 
     def _main(self) -> None:
@@ -218,7 +227,12 @@ class Machine:
             fields = (f"{name}={value}" for name, value in event.fields.items() if name != "error")
             error = f": {event.fields['error']}" if "error" in event.fields else ""
             self.kernel.note(self.name, event.message + error, *fields)
-            if event.message in INTERNAL_ERRORS:
+            if event.message in damage.REPAIRED:
+                self.is_damaged, self.was_damaged = False, True
+                self.kernel.reach(damage.REPAIRED[event.message])
+            has_lied = self._sim.disks.of[self].undamaged is not None
+            is_expected = event.message == DAMAGED and (self.is_damaged or has_lied)
+            if event.message in INTERNAL_ERRORS and not is_expected:
                 error = event.fields["error"]
                 self.on_uncaught(error if isinstance(error, Exception) else Exception(error))
             self._sim.note_log(self, event.message)
@@ -243,6 +257,8 @@ class Machine:
             )
             self.kernel.check(is_too_old, "false downgrade error", lambda: f"{self.name}: {text}")
             self.version = self._sim.newest_version
+        elif self.is_damaged and repair._damage_in(error):
+            return  # it has found no peer with a copy, and is started again
         elif isinstance(error, CorruptionError):
             if not disk_faults.repair(self._sim, self, RESTART_S):
                 self.on_uncaught(error)
@@ -252,6 +268,8 @@ class Machine:
             self.on_uncaught(error)
 
     def on_uncaught(self, error: BaseException) -> None:
+        if self.is_damaged and isinstance(error, CommitFailedError) and repair._damage_in(error):
+            return  # a request between that commit and the stop
         cause: BaseException | None = error
         while cause is not None and self.disk.errors > self._errors_at_start:
             if any(text in str(cause) for text in ("Input/output error", "No space left")):
@@ -281,17 +299,26 @@ def install(patches: Patches, kernel: Kernel, observe: Callable[[Machine], None]
     class Services(ClientServices):
         async def start_clients(self) -> None:
             await super().start_clients()
-            kernel.thread.process.host.is_serving = True
+            machine = kernel.thread.process.host
+            machine.is_serving = machine.has_served = True
 
-        async def stop(self) -> None:
+        async def stop(self, **how: bool) -> None:
             kernel.thread.process.host.is_serving = False
-            await super().stop()
+            await super().stop(**how)
+
+    async def start_peer_port(
+        member: embed.Member, sockets: Any, start: Any = embed.Member._start_peer_port
+    ) -> None:
+        kernel.thread.process.host.forget_server()  # a repair has stopped it
+        await start(member, sockets)
 
     for name, value in {
         "EtcdServer": server,
         "ClientServices": Services,
         "TUNING": SimpleNamespace(applied=lambda mlock: contextlib.nullcontext()),
         "loading_state": contextlib.nullcontext,
+        "free_old_state": lambda: None,
     }.items():
         patches.set(embed, name, value)
+    patches.set(embed.Member, "_start_peer_port", start_peer_port)
     patches.set(GcPauses, "start", lambda _: None)

@@ -44,7 +44,7 @@ PACKAGES = (
 )
 MODULES = (
     *("clock", "durable", "logs.logger", "rpc.acceptor", "rpc.listener", "rpc.metrics.busiest"),
-    *("pinned", "rpc.admission", "threads"),
+    *("embed.repair", "pinned", "rpc.admission", "threads"),
     *(f"client.{name}" for name in ("keepalive", "lease", "pages", "watch_stream")),
     *(f"client.calls.{name}" for name in ("balancer", "connection", "dial", "endpoint", "retry")),
 )
