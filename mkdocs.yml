@@ -181,6 +181,7 @@ nav:
           - internals/architecture.md
           - internals/wal.md
           - internals/database.md
+          - internals/repair.md
           - internals/replication.md
           - internals/scheduling.md
           - internals/watches.md
