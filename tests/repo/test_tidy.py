@@ -239,6 +239,7 @@ def test_only_bootstrap_reads_the_names_of_a_members_directories() -> None:
         "embed/bootstrap.py": {"wal_path"},
         "embed/forced_start.py": {"member_path", "wal_path"},
         "embed/member.py": {"data_path", "snap_path"},
+        "embed/repair.py": {"data_path", "snap_path", "wal_path"},  # and between two servers
         "embed/tls.py": {"data_path"},  # TLS files go by name
         # for messages
         "cli/etcd/prepare.py": {"data_path"},

@@ -47,6 +47,7 @@ SHRUNK = {
     "mvcc.long_reads.STEP_BYTES": (50,),
     "mvcc.long_reads.STEP_KEYS": (1,),
     "mvcc.long_reads.STEP_RECORDS": (2,),
+    "mvcc.lost_rows.STEP_KEYS": (1,),
     "mvcc.packed.CHUNK_KEYS_MAX": (4,),
     "mvcc.pins.WAIT_S_MAX": (0.3,),
     "mvcc.range_stream.KEYS_FIRST": (1,),

@@ -9,6 +9,7 @@ from contextlib import ExitStack, suppress
 from math import inf
 from pathlib import Path
 
+from kvorum.mvcc.lost_rows import mark_lost_rows
 from kvorum.proto import rpc_pb2 as rpc
 from kvorum.server.server import EtcdServer
 from tests.simulation import aiming, damage, steady_load
@@ -186,6 +187,10 @@ def _check_rest(sim: Simulation) -> None:
     sim.settle()
     for member in sim.members():
         sim.oracle.check_state(member.name, member.server)
+    for member in sim.members():  # a row that is marked in error would be damage for good
+        state = member.server.state
+        lost_count = sum(mark_lost_rows(state.store.index, state.backend))
+        sim.kernel.check(not lost_count, "lost rows", f"{member} lacks rows of its index".__str__)
     sim.wait(_compare_hashes(sim), "all members report their hash")
     leaks.check(sim)
     sim.settle()  # periodic work has gone on meanwhile

@@ -173,12 +173,12 @@ def damage(sim, victim, change):
 
 
 @pytest.mark.parametrize("sim", [SNAPSHOTS], indirect=True, ids=["snapshots"])
-def test_member_without_its_database_refuses_to_start_until_it_is_restored(sim):
+def test_member_without_its_database_takes_a_peers(sim):
     victim = sim.followers[0]
     leave_behind(sim, victim)
     damage(sim, victim, lambda image: image.pop(f"/{SNAP}/db"))
     sim.settle()
-    assert sim.kernel.reached[disk_faults.REFUSED_START] == 1
+    assert (victim.was_damaged, sim.kernel.reached[disk_faults.REFUSED_START]) == (True, 0)
 
 
 def test_wal_refuses_entries_that_a_lost_snapshot_had_replaced(tmp_path):

@@ -65,6 +65,7 @@ def install_copy(wal_dir: Path, snap_dir: Path, copy: Path, snapshot: Snapshot, 
     Raises:
         UnfitCopyError, CorruptionError, OSError
     """
+    copy.stat()  # if the directory has been replaced since the download, its files must stay
     place = snapshot.metadata
     wal, contents = Wal.open(wal_dir, wal_start(wal_dir, snap_dir))
     with wal:

@@ -11,6 +11,7 @@ import asyncio
 import shutil
 from collections.abc import Sequence
 from contextlib import suppress
+from pathlib import Path
 from typing import Final, NamedTuple
 
 from kvorum.clock import monotonic_s, unix_ms
@@ -77,7 +78,6 @@ class Repair:
         self._config = config
         self._security = security
         self._log = log
-        self._download = config.snap_path / DOWNLOAD
         self._obstacle = ""
         """Why the last attempt has failed."""
         self._logged_s = 0.0
@@ -118,22 +118,22 @@ class Repair:
             await asyncio.sleep(max(RETRY_S, monotonic_s() - started_s))
 
     async def _fetch_beside(self, server: EtcdServer) -> Copy:
-        cluster = server.state.cluster
+        cluster, snap_dir = server.state.cluster, server.directories.snap
         options = peer_options(self._config, self._security, server.member_id, cluster.id)
         peers = [member for member in cluster.members() if member.id != server.member_id]
         peers.sort(key=lambda member: member.id == server.node.leader_id())  # spare the leader
-        await asyncio.to_thread(self._check_allowed, peers)
+        await asyncio.to_thread(self._check_allowed, peers, snap_dir)
         await _check_spare(server, options)
         # The WAL must still begin at or before the copy's index when the member stops.
         index_min = server.snapshotter.hold()
         try:
-            copy = await self._fetch(peers, options, index_min)
+            copy = await self._fetch(peers, options, snap_dir, index_min)
             await _check_spare(server, options)
             if not server.maintenance.damage.is_known:
                 raise ObstacleError("the damage has gone meanwhile")
         except BaseException:
             server.snapshotter.release()
-            discard(self._download)
+            discard(snap_dir / DOWNLOAD)
             raise
         return copy
 
@@ -150,7 +150,7 @@ class Repair:
             # Not the database's members, which may be what is damaged.
             own_id = self._stored_options().member_id
             peers = [member for member in state.members if member.id != own_id]
-            self._check_allowed(peers)
+            self._check_allowed(peers, config.snap_path)
         except (KvorumError, OSError) as obstacle:
             self._report(obstacle)
         else:
@@ -165,7 +165,8 @@ class Repair:
         end_s = monotonic_s() + ASK_S_MAX
         while monotonic_s() < end_s:
             try:
-                if stored := await self.install(await self._fetch(peers, options, start.index)):
+                copy = await self._fetch(peers, options, config.snap_path, start.index)
+                if stored := await self.install(copy):
                     return stored
             except ObstacleError as obstacle:
                 self._report(obstacle)
@@ -175,13 +176,9 @@ class Repair:
     async def install(self, copy: Copy) -> StoredIndex | None:
         """Put a copy in place. Returns its key index, or None if it does not fit the WAL."""
         config, sender = self._config, hex_id(copy.sender.id)
+        path = config.snap_path / DOWNLOAD
         installing = asyncio.to_thread(
-            install_copy,
-            config.wal_path,
-            config.snap_path,
-            self._download,
-            copy.snapshot,
-            copy.term,
+            install_copy, config.wal_path, config.snap_path, path, copy.snapshot, copy.term
         )
         try:
             await run_to_completion(installing)
@@ -191,7 +188,7 @@ class Repair:
             self._log.warn("refused a peer's database", peer=sender, error=error)
             return None
         finally:
-            discard(self._download)
+            discard(path)
         self._log.warn(
             "replaced the damaged database with a peer's",
             path=str(config.snap_path / "db"),
@@ -207,8 +204,7 @@ class Repair:
 
     # Both.
 
-    def _check_allowed(self, peers: Sequence[Member]) -> None:
-        snap_dir = self._config.snap_path
+    def _check_allowed(self, peers: Sequence[Member], snap_dir: Path) -> None:
         if self._config.force_new_cluster:
             raise ObstacleError("--force-new-cluster is set")
         if not peers:
@@ -219,12 +215,14 @@ class Repair:
                 f" disk, or delete {snap_dir / MARKER} to allow another repair"
             )
 
-    async def _fetch(self, peers: Sequence[Member], options: PeerOptions, index_min: int) -> Copy:
+    async def _fetch(
+        self, peers: Sequence[Member], options: PeerOptions, snap_dir: Path, index_min: int
+    ) -> Copy:
         """Download the database of the first peer that gives one. Raises ObstacleError."""
         reasons: list[str] = []
         for peer in peers:
             try:
-                return await self._fetch_from(peer, options, index_min)
+                return await self._fetch_from(peer, options, snap_dir / DOWNLOAD, index_min)
             except PeerRefusedError as error:
                 is_older = error.status == 404
                 reason = "it is stock etcd, or Kvorum before 0.11.0" if is_older else error.text
@@ -233,11 +231,12 @@ class Repair:
             reasons.append(f"{peer.name or hex_id(peer.id)}: {reason}")
         raise ObstacleError(f"no peer has given a copy ({'; '.join(reasons)})")
 
-    async def _fetch_from(self, peer: Member, options: PeerOptions, index_min: int) -> Copy:
+    async def _fetch_from(
+        self, peer: Member, options: PeerOptions, path: Path, index_min: int
+    ) -> Copy:
         if peer.id in self._contradicting:
             raise ObstacleError("its history contradicts this member's Raft log")
         url, _ = await _reach(peer, options)
-        path = self._download
         discard(path)
         room_bytes = max(0, shutil.disk_usage(path.parent).free - SPARE_BYTES)
         try:

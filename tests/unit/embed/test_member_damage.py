@@ -65,9 +65,10 @@ async def committed(member):
 
 
 async def scrub(member):
+    own = member.server.maintenance.scrubber
     await committed(member)
-    await member.server.maintenance.scrubber.scrub()
-    return member.server.maintenance.scrubber.values()
+    await own.scrub()
+    return own.values()
 
 
 @asynccontextmanager

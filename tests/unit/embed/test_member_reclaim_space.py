@@ -275,6 +275,8 @@ async def test_compaction_that_meets_damage_stops_the_member_and_names_the_page(
             file.seek(0)
             file.write(data)
         await client.kv.compact(revision)
-        with pytest.raises(KvorumError, match=r"page \d+: key.* restore this member") as caught:
+        with pytest.raises(
+            KvorumError, match=r"page \d+: key.* see docs/operate/damaged-member.md"
+        ) as caught:
             await asyncio.wait_for(member.wait_failed(), TIMEOUT_S)
         assert "free disk space" not in str(caught.value)

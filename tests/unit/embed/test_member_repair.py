@@ -32,7 +32,6 @@ from tests.unit.embed.test_member_damage import (
     no_scrub,  # noqa: F401 - a fixture
     put,
     request,
-    scrub,
     value_of,
 )
 
@@ -66,6 +65,11 @@ async def repaired(member):
     assert await is_ok(member, "/readyz")
 
 
+def read_damage(member):
+    with pytest.raises(CorruptionError):
+        member.server.state.store.kv_at(DAMAGED, member.server.state.store.revision)
+
+
 async def obstacle_of(member, text):
     await async_wait_until(lambda: text in member._repair._obstacle)
 
@@ -79,7 +83,7 @@ async def test_running_leader_is_repaired_once_and_stays_live(tmp_path):
     async with filled_cluster(tmp_path) as (member, *_):
         identity, old_state = (member.id, member.client_urls), weakref.ref(member.server.state)
         damage(member)
-        await scrub(member)
+        read_damage(member)
         while not marker_of(member).exists() or member.is_repairing:
             assert await is_ok(member, "/livez")
             assert (member.id, member.client_urls) == identity
@@ -89,7 +93,7 @@ async def test_running_leader_is_repaired_once_and_stays_live(tmp_path):
         assert f'last_repair_timestamp_seconds{{path="{database_of(member)}"}} 1' in metrics
 
         damage(member)
-        await scrub(member)
+        read_damage(member)
         await obstacle_of(member, "less than a day ago")
         assert "kvorum_db_repairing 0" in (await request(member, "/metrics")).text
         marker_of(member).unlink()
@@ -127,7 +131,7 @@ async def test_of_two_running_members_the_lower_id_goes_first(tmp_path):
         marker_of(first).touch()
         for member in (first, second):
             damage(member)
-            await scrub(member)
+            read_damage(member)
         await obstacle_of(second, "a damaged one goes first")
         marker_of(first).unlink()
         await repaired(second)
@@ -139,7 +143,7 @@ async def test_running_member_that_the_quorum_needs_waits(tmp_path):
     async with filled_cluster(tmp_path) as (member, _, away):
         await away.stop()
         damage(member)
-        await scrub(member)
+        read_damage(member)
         await obstacle_of(member, "no quorum during its restart")
         await away.start()
         await repaired(member)

@@ -120,4 +120,4 @@ def test_truncated_database_is_rejected_without_sigbus(path: Path) -> None:
         whole = path.read_bytes()[: backend.size()]
     for length in (9000, len(whole) // 3, len(whole) // 2, len(whole) - 4096 * 20):
         path.write_bytes(whole[:length])
-        assert "CorruptionError: " in run(path, "with Backend.open(path) as b: list(b.scan(KEY))")
+        assert "DamageError: " in run(path, "with Backend.open(path) as b: list(b.scan(KEY))")

@@ -279,14 +279,16 @@ def test_sound_leaf_in_the_place_of_another_is_refused_by_every_reader(
         Engine.open(path)
 
 
-@pytest.mark.parametrize(("damaged", "bit"), [(0, 6), (8, 4)], ids=["first", "last"])
-def test_damaged_key_beyond_the_bounds_spares_the_rest_of_its_leaf(tmp_path, damaged, bit):
-    rows = [*forge.rows_of(1, 970, b"a"), *forge.rows_of(9, 70), *forge.rows_of(1, 970, b"l")]
+@pytest.mark.parametrize(("end", "bit"), [(0, 6), (-1, 4)], ids=["first", "last"])
+def test_damaged_key_beyond_the_bounds_spares_the_rest_of_its_leaf(tmp_path, end, bit):
+    rows = forge.rows_of(30, 70)
     path = forge.write(tmp_path, forge.build({b"key": rows}, 1024))
-    (leaf,) = [one for one in places_of(path) if b"k00000004" in path.read_bytes()[one[2] : one[3]]]
-    flip_bit(path, path.read_bytes().index(b"k%08d" % damaged, leaf.start), bit)
+    leaf = [one for one in places_of(path) if one[:2] == (b"key", "leaf")][1]
+    data = path.read_bytes()[leaf.start : leaf.end]
+    own = [row for row in rows if row[0] in data]
+    flip_bit(path, leaf.start + data.index(own[end][0]), bit)
     with closing(Engine.open(path, fsync=False)) as live:
-        assert live.chunk(KEY, b"k00000004", b"k00000005", 10)[0] == [rows[5]]
+        assert live.chunk(KEY, own[3][0], own[4][0], 10)[0] == [own[3]]
         assert len(scrub_errors(live)) == 1
 
 
