@@ -131,7 +131,7 @@ async def test_restore_of_an_old_backup_starts_above_a_successor_with_a_higher_c
         values_hash="values",
     )
     command = ["kvorum", "restore", f"--store={store}", old]
-    await new_cluster.stage_cluster(pod, "1", command, has_predecessor=True)
+    await new_cluster.stage_cluster(pod, "1", command)
     assert read_revision(volume.database_of(pod.directories.staged)) > seen
 
 

@@ -248,7 +248,7 @@ async def test_charts_first_pod_restores_a_file_without_its_alarm(tmp_path, monk
         recover_command=(),
         values_hash="values",
     )
-    await new_cluster.stage_cluster(pod, "1", command, has_predecessor=False)
+    await new_cluster.stage_cluster(pod, "1", command)
     source = read_baseline(tmp_path / "db")
     staged = read_baseline(volume.database_of(pod.directories.staged))
     assert source != source.without_alarms()

@@ -42,8 +42,6 @@ class Supervisor:
         self._member: asyncio.subprocess.Process | None = None
         self._replicas: int | None = None
         """The last that was read."""
-        self._has_seen_cluster = False
-        """Once the volumes and the record are gone, nothing else says that there was one."""
 
     async def run(self) -> None:
         """Supervise until SIGTERM. Raises OperationError if the member fails."""
@@ -79,8 +77,6 @@ class Supervisor:
     async def _take_step(self) -> Action:
         facts, quorum = await self._observer.look(is_running=self._is_running())
         self._replicas = facts.replicas or self._replicas
-        if facts.record and facts.record.cluster_id:
-            self._has_seen_cluster = True
         action = decide(facts)
         await self._log.announce(action, facts)
         await self._change_pod(action)
@@ -119,16 +115,12 @@ class Supervisor:
             case Action.BOOTSTRAP:
                 if facts.replicas != 1:
                     await self._check_resolves(pod.ordinal, pod.peer_url)
-                ids = await stage_cluster(
-                    pod, record.version, pod.restore_command, has_predecessor=self._has_seen_cluster
-                )
+                ids = await stage_cluster(pod, record.version, pod.restore_command)
                 if await asyncio.to_thread(pod.has_old_values):  # a restore can take long
                     return None
                 return Record(record.version, ids.cluster_id, record.replaced)
             case Action.RECOVER if facts.data:
-                ids = await stage_cluster(
-                    pod, record.version, pod.recover_command, has_predecessor=True
-                )
+                ids = await stage_cluster(pod, record.version, pod.recover_command)
                 replaced = record.replaced | {facts.data.cluster_id}
                 return Record(record.version, ids.cluster_id, replaced)
         return None

@@ -160,6 +160,7 @@ class World:
         patch.setattr(messages, "monotonic_s", lambda: self.now_s)
         database = SimpleNamespace(read_revision=lambda _: 1, bump_revision_to=lambda *_: None)
         patch.setattr(new_cluster, "amend", database)
+        patch.setattr(new_cluster, "_restore_empty_database", self._create_first)
         patch.setattr(quorum, "_first_found", first_found)
         patch.setattr(quorum, "fetch_cluster_status", lambda client: client.view())
         patch.setattr(quorum, "remove_member", lambda client, key: client.remove(key))
@@ -266,6 +267,10 @@ class World:
         if not self._pod.is_writable:
             raise PermissionError
         self._pod.volume.pop(path.name, None)
+
+    def _create_first(self, pod, token):
+        first = bootstrap({pod.name: (pod.peer_url,)}, token)
+        self._create(pod.directories.scratch, Ids(first.cluster_id, first.members[0].id), first)
 
     def _create(self, path, ids, first=None):
         self._may_die()

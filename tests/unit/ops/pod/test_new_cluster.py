@@ -37,7 +37,7 @@ async def test_each_restore_has_a_later_revision_and_the_current_password(tmp_pa
             values_hash="values",
             read_root_password=partial(str, name),
         )
-        await new_cluster.stage_cluster(pod, name, restore if source else (), has_predecessor=True)
+        await new_cluster.stage_cluster(pod, name, restore if source else ())
         shutil.rmtree(directories.staged / "member/wal", ignore_errors=True)  # large
         database = volume.database_of(directories.staged.rename(tmp_path / name))
         revisions.append(read_revision(database))
@@ -62,6 +62,12 @@ def first_pod(path, **fields):
     )
 
 
+async def test_first_install_starts_above_the_revisions_of_any_earlier_one(tmp_path):
+    pod, earlier = first_pod(tmp_path), bump.first_revision(0)
+    await new_cluster.stage_cluster(pod, "1", ())
+    assert read_revision(volume.database_of(pod.directories.staged)) >= earlier
+
+
 async def test_each_attempt_stages_the_secret_s_password_or_nothing(tmp_path, monkeypatch):
     monkeypatch.setattr(
         "kvorum.auth.store.rehash_password", lambda text, *_: hash_password(text, 4)
@@ -71,11 +77,11 @@ async def test_each_attempt_stages_the_secret_s_password_or_nothing(tmp_path, mo
     for invalid in (b"", b"\xff"):
         secret.write_bytes(invalid)
         with pytest.raises(ConfigError, match="rootPasswordSecret"):
-            await new_cluster.stage_cluster(pod, "1", (), has_predecessor=False)
+            await new_cluster.stage_cluster(pod, "1", ())
         assert not pod.directories.staged.exists()
     for password in (b"first", b"second\r\n"):
         secret.write_bytes(password)
-        await new_cluster.stage_cluster(pod, "1", (), has_predecessor=False)
+        await new_cluster.stage_cluster(pod, "1", ())
         with closing(Backend.open(volume.database_of(pod.directories.staged))) as backend:
             root = AuthStore(backend, has_newer_rules=True).user(b"root")
         assert is_password(password, root.password)
@@ -85,4 +91,4 @@ async def test_failed_restore_names_the_value_for_its_flags(tmp_path, monkeypatc
     monkeypatch.setattr(new_cluster, "RESTORE_RETRY_S", 0)
     pod = first_pod(tmp_path, restore_command=["false"])
     with pytest.raises(OperationError, match=r"restore\.extraArgs"):
-        await new_cluster.stage_cluster(pod, "1", pod.restore_command, has_predecessor=False)
+        await new_cluster.stage_cluster(pod, "1", pod.restore_command)

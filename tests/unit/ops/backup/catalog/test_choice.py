@@ -109,6 +109,16 @@ class Story:
         self.cluster.rows = {at: row for at, row in rows.items() if at <= int(revision)}
         self.cluster.revision = int(revision)
 
+    def copy(self, name):
+        """Take its volume as it was three revisions ago."""
+        original = self.clusters[name]
+        self.survive(name, original.revision - 3)
+        self.cluster.raft_offset, self.cluster.compacted = original.raft_offset, original.compacted
+
+    def idle(self, entries):
+        """Commit Raft entries that make no revision."""
+        self.cluster.raft_offset += int(entries)
+
     def restore(self, name, revision):
         self.survive(name, revision)
         self.cluster.raft_offset = 4 - int(revision)
@@ -179,6 +189,7 @@ class Story:
 
 
 LIVE = "A put 200, A full, A segment 9"
+BUMPED = f"A bump 9000, {LIVE}"
 RESTORED = f"{LIVE}, B restore A 205, B new_id, B full, B segment 3"
 WIPED = f"{LIVE}, E put 1, E full"
 TWO = f"{LIVE}, B put 150, B full"
@@ -192,6 +203,14 @@ CASES = {
     "a first restore": (RESTORED, "B"),
     "a second restore from the old lineage": (f"{RESTORED}, C restore A 9, C new_id, C full", "C"),
     "a second restore with the same ID": (f"{FORKED}, C restore A 210, C full", "C"),
+    "a copy of a cluster that began with a bump": (f"{BUMPED}, B copy A, B put 3, B full", "AB"),
+    "a copy from before the oldest backup of such a cluster": (
+        "A bump 9000, A put 200, B copy A, A idle 50, A full, A segment 9, B put 3, B full",
+        "AB",
+    ),
+    "a restore of such a cluster": (f"{BUMPED}, B restore A 9205, B new_id, B full", "B"),
+    "a recovery of such a cluster": (f"{BUMPED}, B survive A 9150, B bump 99000, B full", "B"),
+    "a new release after such a cluster": (f"{BUMPED}, B new_id, B bump 99000, B full", "AB"),
     "a quorum recovery": (f"{LIVE}, B survive A 150, B bump 9000, B full", "B"),
     "a quorum recovery that compacts every witness": (
         f"{LIVE}, B survive A 210, B shrink 0, B put 1, B bump 9000, B full",
