@@ -27,6 +27,7 @@ from tests.support.ops_cli import NOT_CHECKED, kvorum
 __all__ = ["nodes"]  # fixtures
 
 SHARED_FILES = ("ca", "front-proxy-ca", "etcd/ca", "sa")
+NO_CRICTL = "--skip-check=image"
 UPGRADE = "upgrade node phase control-plane --certificate-renewal=false"
 # All are below the member's version, so kubeadm leaves it alone if it can parse them.
 TAGS = "v3.1.0 3.1.0-0.5.0 3.1.0-0a.b-c_01.x 3.1.0_a 3.1 3.1.0.1 3.01.0 3.1.0-01 3.1.0-a..b"
@@ -60,19 +61,19 @@ def migrate_to_stock_and_back(node: Node, image: str) -> None:
     plan = node.kvorum(f"{back} --dry-run", NOT_CHECKED)  # there is no crictl
     assert "imageRepository: unset, etcd.local.imageTag: 3.5.37-0" in plan
     assert node.cluster_configuration() == before
-    node.kvorum(back)
+    node.kvorum(f"{back} {NO_CRICTL}")
     local = {"dataDir": "/var/lib/etcd", "imageTag": "3.5.37-0"}  # not kubeadm's own version
     assert node.cluster_configuration() == before | {"etcd": {"local": local}}
 
     # The same state as after a kill between the last member and the ConfigMap.
-    node.kvorum(f"migrate --local --image={image}")  # without consent
+    node.kvorum(f"migrate --local --image={image} {NO_CRICTL}")  # without consent
     assert "run `kvorum migrate --local --yes`" in re.sub(r"`\S*/", "`", node.kvorum("doctor"))
     node.kvorum("migrate --local --yes")
     assert node.cluster_configuration() == before
 
 
 def migrate_at_once(nodes: list[Node], image: str) -> None:
-    words = f"migrate --local --yes --image={image}"
+    words = f"migrate --local --yes --image={image} {NO_CRICTL}"
     with ThreadPoolExecutor() as pool:
         outputs = [*pool.map(lambda node: node.kvorum(words), nodes)]
     assert sum("All members run Kvorum" in text for text in outputs) == 1

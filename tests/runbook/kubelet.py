@@ -44,7 +44,9 @@ class Kubelet:
         (hooks / "sitecustomize.py").write_text(CLOCK_HOOK + hook)
         self._skipped = hooks / "skipped"  # a byte for each second
         self._skipped.touch()
-        self.flags = ["--local", f"--manifest={self._manifest}"]
+        self.checked_flags = ["--local", f"--manifest={self._manifest}"]
+        """For a command that gets a crictl."""
+        self.flags = [*self.checked_flags, "--skip-check=image"]
         path = os.pathsep.join([str(hooks), server_environment()["PYTHONPATH"]])
         self.env = {"PYTHONPATH": path, "PATH": str(hooks)}  # without crictl
 

@@ -73,6 +73,15 @@ def test_upgrade_refuses_an_image_of_another_version(kind: str, tmp_path: Path) 
     assert (done.returncode, "etcd 3.6, not 3.5" in done.stderr) == (REFUSED, True), done.stderr
 
 
+def test_image_blocks_without_crictl(cluster: Cluster, tmp_path: Path) -> None:
+    flags = [*pod_flags(cluster, manifest := tmp_path / "etcd.yaml"), f"--image={KVORUM_IMAGE}"]
+    before = manifest.read_text()
+    done = kvorum("migrate", *flags, env={"PATH": str(tmp_path)})
+    assert done.returncode == REFUSED, done.stderr
+    assert "--skip-check=image" in done.stderr
+    assert manifest.read_text() == before
+
+
 @pytest.mark.parametrize("has_crictl", [False, True])
 def test_dry_run_passes_only_a_checked_image(
     has_crictl: bool, cluster: Cluster, tmp_path: Path

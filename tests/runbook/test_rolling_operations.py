@@ -27,6 +27,7 @@ from kvorum.ops.upgrade import turn
 from kvorum.ops.verify.baseline import ClusterBaseline, take_baseline
 from kvorum.ops.verify.comparison import compare_members
 from kvorum.proto.rpc_pb2 import (
+    NOSPACE,
     AlarmRequest,
     LeaseGrantRequest,
     LeaseRevokeRequest,
@@ -362,6 +363,25 @@ def test_local_runs_end_on_their_own_machines_and_take_turns():
             calls.revoke_call(LeaseRevokeRequest(ID=turn.LEASE_ID))
         assert sum("All members run Kvorum" in finish(*run) for run in runs) == 1
         assert subject.flaw() == ""
+
+
+@pytest.mark.extended
+def test_local_run_without_a_turn_is_refused_during_nospace(tmp_path):
+    with subject_of(["kvorum"] * 3, proxied=False) as subject:
+        cluster, member_id = subject.cluster, subject.headers[0].member_id
+        with Calls(cluster.targets[0]) as calls:
+            alarm = AlarmRequest(action=AlarmRequest.ACTIVATE, memberID=member_id, alarm=NOSPACE)
+            calls.alarm_call(alarm)
+        command = [sys.executable, "-c", ON_ONE_MACHINE, str(member_id), "migrate", "--local"]
+        command += ["--to=etcd", f"--binary={require_stock('3.6').etcd}"]
+        command.append(f"--endpoints={','.join(cluster.endpoints)}")
+        env, log = {"XDG_STATE_HOME": str(tmp_path)}, tmp_path / "output"
+        for flags, code in (["--dry-run"], REFUSED), ([], REFUSED), (["--skip-check=turn"], DONE):
+            with start_program(*command, *flags, env=env, cwd=tmp_path, log=log) as run:
+                assert run.wait() == code, log.read_text()
+            assert ("add --skip-check=turn" in log.read_text()) == (code == REFUSED)
+            assert is_kvorum(subject.process(0).args()) == (code == REFUSED)
+            log.unlink()
 
 
 @pytest.mark.extended

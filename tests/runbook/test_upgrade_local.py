@@ -135,7 +135,11 @@ def test_local_upgrade_rewrites_static_pod_manifest(
     with local_cluster([kind]) as cluster, background_runs(tmp_path) as begin:
         kubelet = Kubelet(cluster, kind, tmp_path)
         crictl = Crictl(tmp_path / "bin", registry={"stock3.5": image(tags=("etcd:3.5.37",))})
-        flags = [*kubelet.flags, "--image=stock3.5", "--wait=100s" if starts else "--wait=10s"]
+        flags = [
+            *kubelet.checked_flags,
+            "--image=stock3.5",
+            "--wait=100s" if starts else "--wait=10s",
+        ]
         kubelet.stop_pod(run := begin(*upgrade(cluster), *flags, env=kubelet.env | crictl.env))
         kubelet.delete_mirror_pod(run)
         if not starts:

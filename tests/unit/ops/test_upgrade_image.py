@@ -29,10 +29,14 @@ def findings(name: str, to: str = "etcd", policy: str = "", *, is_dry: bool = Fa
         ("quay.io/coreos/etcd:v3.7.0-arm64", "etcd", "blocker: .* tagged as etcd 3.7"),
         ("store:3.60@sha256:00", "etcd", "blocker: .* tagged as etcd 3.60"),
         ("kvorum/etcd:3.5.26-0", "kvorum", "blocker: .* tagged as etcd 3.5"),
-        ("kvorum/etcd:3.7.0-0", "kvorum", "note: .*--emulated-version=3.6.*\nnot checked: "),
+        (
+            "kvorum/etcd:3.7.0-0",
+            "kvorum",
+            "note: .*--emulated-version=3.6.*\nblocker: .* without crictl",
+        ),
         ("--help", "etcd", "blocker: .* is not the name of an image"),
         ("etcd :3.6", "etcd", "blocker: .* is not the name of an image"),
-        (NAME, "etcd", "not checked: m1: without crictl"),
+        (NAME, "etcd", "blocker: m1: without crictl"),
     ],
 )
 def test_name_is_checked_without_crictl(

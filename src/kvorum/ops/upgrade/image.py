@@ -68,13 +68,13 @@ def check_image(
         yield finding
         if finding.blocks:
             return
+    kind = Unchecked if pull_s_max is None else PreflightFinding
     if not runtime.has_crictl():
         problem = f"without crictl, it is unknown whether the runtime has or can pull {name}"
-        yield Unchecked(member, problem, "Install crictl (the package cri-tools)")
+        yield kind(member, problem, "Install crictl (the package cri-tools)")
         return
     image = runtime.find_image(name)
     if image is None and (failure := runtime.failure()):
-        kind = Unchecked if pull_s_max is None else PreflightFinding
         remedy = (
             "Start the runtime, or name its socket in CONTAINER_RUNTIME_ENDPOINT or"
             " /etc/crictl.yaml"

@@ -22,6 +22,12 @@ from kvorum.ops.polling import poll_until
 LEASE_ID: Final = int.from_bytes(b"kvorum-r")
 TTL_S: Final = 15
 """How long a run that was killed keeps its turn."""
+TURN: Final = "turn"
+"""The name of the check for --skip-check."""
+NO_TURNS: Final = (
+    "during a NOSPACE alarm, runs on several machines cannot take turns, and could stop all members"
+)
+NO_TURNS_REMEDY: Final = "End the alarm, or make sure that this runs on one machine at a time"
 _WAITING: Final = (
     "another machine's run has the turn, and only one run at a time may check or restart members"
 )
@@ -32,7 +38,7 @@ class Turns:
 
     def __init__(self, invocation: Invocation, wait_s: float) -> None:
         self._leases, self._report = invocation.client.leases, invocation.report_progress
-        self._wait_s = wait_s
+        self._checks, self._wait_s = invocation.checks, wait_s
         self._has_seen_quorum = False
 
     @asynccontextmanager
@@ -61,11 +67,11 @@ class Turns:
         except LeaseExistsError:
             self._has_seen_quorum = True
             return _WAITING
-        except NoSpaceError, CorruptClusterError:  # the way back must stay open
-            self._report(
-                "note: during an alarm, runs on several machines cannot wait for each other, so"
-                " run this on one machine at a time"
-            )
+        except NoSpaceError:
+            if self._has_seen_quorum:  # in the first turn, the preflight names all blockers
+                self._checks.refuse(TURN, NO_TURNS, NO_TURNS_REMEDY.lower())
+        except CorruptClusterError:
+            pass  # the checks of the health refuse
         except NO_QUORUM as error:
             if self._has_seen_quorum:  # another run's restart may cost a small cluster the quorum
                 return _WAITING
