@@ -98,7 +98,8 @@ backup:
   keep: 28
   # More flags of `kvorum backup`.
   extraArgs: []
-  resources: {}
+  resources:
+    requests: {cpu: 10m, memory: 128Mi}
   podLabels: {}
   podAnnotations: {}
   # With an annotation, the Pod gets the account NAME-backup instead of the namespace's default.

@@ -23,6 +23,9 @@ INTERVAL_PER_PAUSE: Final = 1000
 """Without growth, collections take at most 0.1% of the time, which does not show in a p99."""
 MAX_TIMED_PAUSE_S: Final = 0.05
 """After a longer collection, only growth starts the next: it is not worth a recurring stall."""
+M_MMAP_THRESHOLD: Final = -3
+MMAP_THRESHOLD_BYTES: Final = 128 << 10
+"""glibc's initial value. Source: mallopt(3)."""
 
 
 @contextmanager
@@ -71,3 +74,13 @@ def trim_heap() -> None:
     """Return freed memory to the kernel. Else it would count as live, and raise each next limit."""
     with suppress(ImportError, OSError, AttributeError):  # it needs libffi and glibc
         ctypes.pythonapi.malloc_trim(ctypes.c_size_t(0))
+
+
+def unmap_large_blocks() -> None:
+    """Make the process return each large block to the kernel as soon as it is freed.
+
+    By default glibc raises its threshold to the largest block that was freed. Such blocks then stay
+    at the top of each thread's arena, where `trim_heap` does not reach. Setting it ends that.
+    """
+    with suppress(ImportError, OSError, AttributeError):  # it needs libffi and glibc
+        ctypes.pythonapi.mallopt(M_MMAP_THRESHOLD, MMAP_THRESHOLD_BYTES)

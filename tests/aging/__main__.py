@@ -1,4 +1,4 @@
-"""Age a cluster, and exit with 1 if a member's use of any resource grows in the second half."""
+"""Age a cluster, and exit with 1 if a member or the backup service grows in the second half."""
 
 import argparse
 import os
@@ -6,6 +6,7 @@ import shutil
 import sys
 import tempfile
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import ExitStack
 from operator import gt
 from pathlib import Path
 from time import monotonic, sleep
@@ -18,6 +19,7 @@ from tests.aging.members import (
     count_wal_segments,
     measure,
     start_members,
+    start_service,
 )
 from tests.support.certificates import Certificates
 from tests.support.servers import Server
@@ -54,7 +56,7 @@ def run_round(number: int, churn: Churn, members: list[Server]) -> None:
     wait_until(lambda: all(count_index_saves(member) > before for member, before in saves))
 
 
-def measure_at_rest(churn: Churn, members: list[Server]) -> Figures:
+def measure_at_rest(churn: Churn, members: list[Server], service_pid: int) -> Figures:
     """Return each figure's minimum, up to the next collection, which releases freed memory."""
     churn.flush_raft_log()
     before = [count_collections(member) for member in members]
@@ -65,9 +67,10 @@ def measure_at_rest(churn: Churn, members: list[Server]) -> Figures:
         # Any work, also a scrape, takes some of the released pages back, so look in between.
         for _ in range(SAMPLES_PER_SCRAPE):
             sleep(SAMPLE_INTERVAL_S)
-            for member in members:
-                for figure, value in measure(member).items():
-                    key = figure, member.name
+            measured = {member.name: measure(member.pid, member.data_dir) for member in members}
+            for name, values in (measured | {"backup": measure(service_pid)}).items():
+                for figure, value in values.items():
+                    key = figure, name
                     figures[key] = min(value, figures.get(key, value))
         return is_last
 
@@ -78,10 +81,10 @@ def measure_at_rest(churn: Churn, members: list[Server]) -> Figures:
 def report_growth(middle: Figures, end: Figures) -> bool:
     """Print the figures, and return whether one has grown."""
     grown = [key for key in end if end[key] - middle[key] >= GROWTH_LIMITS[key[0]]]
-    print(f"\n{'':20}{'middle':>10}{'end':>10}")
+    print(f"\n{'':23}{'middle':>10}{'end':>10}")
     for key in end:
         verdict = "  GROWS" if key in grown else ""
-        print(f"{key[0]:16}{key[1]:4}{middle[key]:10.4g}{end[key]:10.4g}{verdict}")
+        print(f"{key[0]:16}{key[1]:7}{middle[key]:10.4g}{end[key]:10.4g}{verdict}")
     return bool(grown)
 
 
@@ -92,14 +95,16 @@ def main() -> int:
     folder, start_s = Path(tempfile.mkdtemp(prefix="kvorum-aging-")), monotonic()
     print(f"Data and server logs, kept after a failure: {folder}")
     certificates, figures = Certificates(folder), []
-    with start_members(kind, folder, certificates) as members:
+    with start_members(kind, folder, certificates) as members, ExitStack() as stack:
         churn = Churn(members, certificates)
         churn.prepare()
+        service = stack.enter_context(start_service(members, folder, certificates))
         for number in range(1, ROUNDS + 1):
             run_round(number, churn, members)
             print(f"round {number} of {ROUNDS}: {monotonic() - start_s:.0f} s", flush=True)
             if number in {ROUNDS // 2, ROUNDS}:
-                figures.append(measure_at_rest(churn, members))
+                assert service.poll() is None, "the backup service has exited"
+                figures.append(measure_at_rest(churn, members, service.pid))
         counts = churn.counts
         counts["WAL segments per member"] = min(map(count_wal_segments, members))
         counts["index saves per member"] = min(map(count_index_saves, members))

@@ -1,11 +1,13 @@
-"""The member processes of the aging soak, and what is measured of them."""
+"""The processes of the aging soak, and what is measured of them."""
 
 import os
 import re
+import subprocess
 from collections.abc import Iterator
-from contextlib import ExitStack, contextmanager
+from contextlib import AbstractContextManager, ExitStack, contextmanager
 from pathlib import Path
 
+from tests.support.backups import backup_service
 from tests.support.bare_clients import Http1
 from tests.support.certificates import Certificates
 from tests.support.servers import Server, free_port, server_command
@@ -72,9 +74,24 @@ def start_members(kind: str, folder: Path, certificates: Certificates) -> Iterat
         yield members
 
 
-def measure(member: Server) -> dict[str, float]:
-    """Return the figures that can be read without the member's help."""
-    process = Path(f"/proc/{member.pid}")
+def start_service(
+    members: list[Server], folder: Path, certificates: Certificates
+) -> AbstractContextManager[subprocess.Popen[bytes]]:
+    """Run the backup service, without `MALLOC_SETTINGS`: it must bound its arenas itself."""
+    (store := folder / "store").mkdir()
+    cert, key = certificates.pair("backup", common_name="root")
+    return backup_service(
+        str(store),
+        f"--endpoints={','.join(member.secure_url for member in members)}",
+        *(f"--cacert={certificates.ca}", f"--cert={cert}", f"--key={key}"),
+        *("--incremental-interval=2s", "--keep=2"),
+        log=folder / "backup.log",
+    )
+
+
+def measure(pid: int, data_dir: Path | None = None) -> dict[str, float]:
+    """Return the figures that can be read without the process's help."""
+    process = Path(f"/proc/{pid}")
     status = dict(re.findall(r"(\w+):\s+(\d+)", (process / "status").read_text()))
     descriptors = list((process / "fd").iterdir())
     sockets_count = sum(map(Path.is_socket, descriptors))
@@ -83,7 +100,7 @@ def measure(member: Server) -> dict[str, float]:
         "sockets": sockets_count,
         "other fds": len(descriptors) - sockets_count,
         "threads": int(status["Threads"]),
-        "files": sum(len(files) for _, _, files in os.walk(member.data_dir)),
+        "files": sum(len(files) for _, _, files in os.walk(data_dir)) if data_dir else 0,
     }
 
 

@@ -181,3 +181,49 @@ def test_service_keeps_its_watch_while_a_restart_causes_a_tie(tmp_path):
             wait_until(lambda: "none has more than half" in log.read_text(), "the failure")
             revision = put(cluster.targets[1])
             wait_until(lambda: newest_of(str(store)) == revision, "the write during the tie")
+
+
+@pytest.mark.extended
+def test_service_that_starts_beside_a_dead_member_finds_the_others(tmp_path):
+    (store := tmp_path / "store").mkdir()
+    with start_cluster(["kvorum"] * 3) as cluster:
+        own = f"--endpoints={cluster.endpoints[0]}"
+        assert kvorum("backup", "--once", own, f"--store={store}").returncode == DONE
+        cluster.move_leader(1)
+        cluster.kill(0)
+        with backup_service(str(store), own, log=tmp_path / "log"):
+            revision = put(cluster.targets[1])
+            wait_until(lambda: newest_of(str(store)) == revision, (tmp_path / "log").read_text)
+    assert len({one.lineage for one in backups_of(str(store))}) == 1
+
+
+@pytest.mark.extended
+@pytest.mark.parametrize("kind", ["kvorum", "stock3.6"])
+def test_twin_is_refused_until_it_has_outlived_the_original(kind, tmp_path):
+    def back_up(member):
+        return kvorum("backup", "--once", f"--store={store}", f"--endpoints={member.target}")
+
+    def is_refused():
+        """A start time is known only to a few seconds, so the first attempts are in doubt."""
+        shutil.rmtree(store)
+        store.mkdir()
+        put(live.target)
+        assert back_up(live).returncode == DONE
+        return "another cluster with the same ID" in back_up(twin).stderr
+
+    (store := tmp_path / "store").mkdir()
+    peer_url = "http://10.0.0.1:2380"
+    flags = "--name=m1", f"--initial-cluster=m1={peer_url}"
+    flags += (f"--initial-advertise-peer-urls={peer_url}",)
+    with start_member(kind, *flags) as live, start_member(kind, *flags) as twin:
+        wait_until(is_refused)
+        with backup_service(str(store), f"--endpoints={twin.target}", log=tmp_path / "log") as run:
+            assert run.wait() == REFUSED
+        assert len(backups_of(str(store))) == 1
+        twin.stop()
+        twin.start()
+        twin.wait_ready()
+        assert back_up(twin).returncode == DONE  # it may be the original, after lost disks
+        assert back_up(live).returncode == DONE  # which a twin's lineage does not keep out
+    first, second, third = (one.lineage for one in backups_of(str(store)))
+    assert first == third != second

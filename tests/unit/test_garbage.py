@@ -1,6 +1,7 @@
 """A reference cycle of few objects and many bytes is freed, in every long-running program."""
 
 import gc
+import platform
 import subprocess
 import sys
 import weakref
@@ -36,6 +37,35 @@ def leak(port):
 threading.Thread(target=leak, args=(int(sys.argv.pop(1)),), daemon=True).start()
 runpy.run_module(sys.argv.pop(1), run_name="__main__")
 """
+FREEING = """
+import os, sys, threading
+from kvorum import garbage
+
+def work():
+    for _ in range(2):  # the first block raises the threshold
+        block = b"x" * size
+        del block
+
+size, statm = 8 << 20, os.open("/proc/self/statm", os.O_RDONLY)
+garbage.trim_heap()
+if sys.argv[1:]:
+    garbage.unmap_large_blocks()
+before = garbage._anonymous_bytes(statm)
+thread = threading.Thread(target=work)
+thread.start()
+thread.join()
+garbage.trim_heap()
+print(round((garbage._anonymous_bytes(statm) - before) / size))
+"""
+
+
+@pytest.mark.skipif(platform.libc_ver()[0] != "glibc", reason="it is about glibc's arenas")
+def test_large_block_of_a_thread_stays_resident_unless_it_is_unmapped() -> None:
+    def count_resident(*words: str) -> int:
+        command = [sys.executable, "-c", FREEING, *words]
+        return int(subprocess.check_output(command, env=server_environment(), timeout=TIMEOUT_S))
+
+    assert (count_resident(), count_resident("unmap")) == (1, 0)
 
 
 class Cycle:

@@ -21,6 +21,8 @@ SCRATCH = "/tmp"
 NAME_LENGTH_MAX = 253
 STOP_S = 120
 """The backup service stores its last changes at SIGTERM."""
+BACKUP_REQUESTS = {"cpu": "10m", "memory": "128Mi"}
+"""A Pod without requests is among the first to be evicted."""
 
 _LIST_MOUNTS = "cut -d ' ' -f 4,5 /proc/self/mountinfo"
 """The source and the mount point of each."""
@@ -147,6 +149,7 @@ class Deployment:
         start = f'{_LIST_MOUNTS} | sha256sum > {_FIRST_MOUNTS} && exec "$0" "$@"'
         container: Document = {
             "command": ["sh", "-c", start, *container_command(self.args)],
+            "resources": {"requests": BACKUP_REQUESTS},
             "ports": [{"name": "metrics", "containerPort": self.status_port}],
             "readinessProbe": {
                 "httpGet": {"path": "/health", "port": "metrics"},

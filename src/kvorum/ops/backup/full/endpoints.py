@@ -9,8 +9,12 @@ from collections.abc import Sequence
 from contextlib import suppress
 from dataclasses import dataclass, replace
 
-from kvorum.client import Client
+from kvorum.client import Client, parse_endpoint
 from kvorum.errors import WireError
+from kvorum.ops.backup.catalog.choice import choose_lineage
+from kvorum.ops.backup.catalog.recent import read_recent
+from kvorum.ops.backup.stores.fanout import to_daemon_thread
+from kvorum.ops.backup.stores.store import Store
 from kvorum.ops.cluster_status import ClusterView, MemberView, fetch_cluster_status, fetch_status
 from kvorum.ops.defrag import is_local
 from kvorum.ops.errors import RefusedError
@@ -39,10 +43,37 @@ class MemberEndpoints:
 
     def __init__(self, client: Client) -> None:
         self._client, self._given = client, client.endpoints
+        self._is_local = len(self._given) == 1 and is_local(self._given[0])
+
+    async def recall(self, store: Store) -> None:
+        """If this machine's member is down and no other is known, find them by the last backup.
+
+        Raises:
+            StoreError
+        """
+        client, own = self._client, self._given[0]
+        if not self._is_local or len(client.endpoints) > 1:
+            return
+        if not isinstance((await fetch_status(client, own))[1], str):
+            return
+        backups = (await to_daemon_thread(read_recent, store)).backups
+        if not backups or (choice := choose_lineage(backups)).refusal:
+            return  # the last backup may be another cluster's
+        last, urls = choice.lineage.last, []
+        for url in filter(None, last.client_urls.split(",")):
+            # The store must not make the service send its password in plain text.
+            is_weaker = url.startswith(("http:", "unix:")) and own.startswith(("https:", "unixs:"))
+            if url == own or is_weaker or parse_endpoint(url).problem:
+                continue
+            async with client.at(url) as member:  # a token of one cluster is not valid in another
+                _, status = await fetch_status(member, url)
+            if not isinstance(status, str) and f"{status.header.cluster_id:x}" == last.cluster_id:
+                urls.append(url)
+        client.use_endpoints([own, *urls])
 
     def learn(self, members: Sequence[MemberView]) -> None:
         """Add the URL at which each voter has responded, and drop those of former members."""
-        if len(self._given) == 1 and is_local(self._given[0]):
+        if self._is_local:
             known, voters = self._client.endpoints, [one for one in members if not one.is_learner]
             urls = [one.endpoint for one in voters if one.endpoint]
             urls += [url for one in voters for url in one.client_urls if url in known]

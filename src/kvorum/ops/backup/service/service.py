@@ -16,6 +16,7 @@ from kvorum.ops.backup.full.backup import BackupJob, StoredBackup, take_backup
 from kvorum.ops.backup.full.encryption import UnencryptedError
 from kvorum.ops.backup.full.endpoints import MemberEndpoints, NoMajorityError, fetch_own_cluster
 from kvorum.ops.backup.full.maintenance import StoreMaintenance
+from kvorum.ops.backup.full.twins import TwinError
 from kvorum.ops.backup.service.capture import DivergedError
 from kvorum.ops.backup.service.incremental import IncrementalOptions
 from kvorum.ops.backup.service.metrics import ServiceMetrics
@@ -73,7 +74,8 @@ class Service:
         """Take backups until `ending` is set, then store the remaining changes and return.
 
         Raises:
-            RefusedError: another service holds a store's lock, or this one would end encryption.
+            RefusedError: another service holds a store's lock, the store is a twin's, or this
+                service would end encryption.
         """
         try:
             await race(self._work(ending), self._maintain_stores(), *map(self._hold, self._locks))
@@ -93,6 +95,7 @@ class Service:
         while True:
             try:
                 if not self._cluster_id:
+                    await self._endpoints.recall(lock.store)
                     self._cluster_id = f"{(await fetch_own_cluster(self._job.client)).id:x}"
                 await lock.renew(self._cluster_id)
             except (KvorumError, OSError) as error:
@@ -154,10 +157,12 @@ class Service:
         while recording.broken is None:
             try:
                 await self._take(recording, is_for_auth=is_for_auth)
-            except UnencryptedError:
+            except UnencryptedError, TwinError:
                 raise
             except (KvorumError, OSError) as error:
                 self._metrics.failed("full", f"the full backup failed: {error}; retrying")
+                with suppress(StoreError):  # the member may have ended before the first backup
+                    await self._endpoints.recall(self._stores[0])
                 await backoff.wait()
             else:
                 backoff.reset()
