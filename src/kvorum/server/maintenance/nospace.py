@@ -39,9 +39,9 @@ follows whenever enough was deleted since then that it could end below `USAGE_DI
 """
 
 _FILLED: Final = (
-    "delete unneeded keys (`kvorum keys top` shows what uses the space), or raise "
-    "--quota-backend-bytes; compact history with --auto-compaction-retention, "
-    "or at once with `kvorum defrag --cluster --auto-disalarm`"
+    "compact the history with `kvorum defrag --cluster --auto-disalarm`, and from then on with "
+    "--auto-compaction-retention; if that is not enough, delete unneeded keys (`kvorum keys top` "
+    "shows what uses the space), or raise --quota-backend-bytes"
 )
 _BY_HAND: Final = "run `kvorum defrag --cluster --auto-disalarm`"
 
