@@ -15,6 +15,10 @@ from tests.support.servers import free_port
 from tests.support.waiting import wait_until
 
 COMMAND_S_MAX = 1800
+EMULATE = "KVORUM_NODE_EMULATE"
+"""The variable that chooses emulation although there is a /dev/kvm."""
+KVM_BOOT_S_MAX = 180
+KVM_FAILS = f"If /dev/kvm cannot run a guest here, as in some virtual machines, set {EMULATE}=1"
 KVM = ("-accel", "kvm", "-cpu", "host", "-smp", "2")
 EMULATION = ("-accel", "tcg,tb-size=2048", "-cpu", "Westmere", "-icount", "shift=0")
 """An emulated CPU is over ten times slower than a real one, and a control plane on it misses its
@@ -34,6 +38,7 @@ class Guest:
         self.api_port, ssh_port = free_port(), free_port()
         self.console = work / "console.log"
         self._started = time.monotonic()
+        self._uses_kvm = os.access("/dev/kvm", os.R_OK | os.W_OK) and not os.environ.get(EMULATE)
         self._ssh_config = work / "ssh_config"
         self._ssh_config.write_text(
             f"Host node\n HostName 127.0.0.1\n Port {ssh_port}\n User root\n"
@@ -46,7 +51,7 @@ class Guest:
         drive = f"file={disk},format=raw,if=virtio,cache=unsafe"
         self._command = [
             *("qemu-system-x86_64", "-nodefaults", "-display", "none", "-no-reboot"),
-            *(KVM if os.access("/dev/kvm", os.R_OK | os.W_OK) else EMULATION),
+            *(KVM if self._uses_kvm else EMULATION),
             *("-m", "6G", "-device", "virtio-rng-pci", "-serial", f"file:{self.console}"),
             *("-kernel", disk.parent / "vmlinuz", "-initrd", disk.parent / "initrd.img"),
             *("-append", "root=/dev/vda rw console=ttyS0 net.ifnames=0 mitigations=off norandmaps"),
@@ -57,12 +62,18 @@ class Guest:
     def __enter__(self) -> Guest:
         self._qemu = subprocess.Popen(list(map(str, self._command)), stdin=subprocess.DEVNULL)
 
+        advice = KVM_FAILS if self._uses_kvm else ""
+
         def has_booted():
-            assert self._qemu.poll() is None, "qemu has exited"
+            assert self._qemu.poll() is None, f"qemu has exited. {advice}"
             return self.succeeds("systemctl is-active containerd", "-oConnectTimeout=20")
 
+        def describe():
+            return f"{self.console.read_text()}\nThe guest has not booted. {advice}"
+
         try:
-            wait_until(has_booted, self.console.read_text, timeout_s=COMMAND_S_MAX, interval_s=2)
+            timeout_s = KVM_BOOT_S_MAX if self._uses_kvm else COMMAND_S_MAX
+            wait_until(has_booted, describe, timeout_s=timeout_s, interval_s=2)
         except BaseException:
             self.__exit__()
             raise

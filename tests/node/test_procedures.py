@@ -192,7 +192,7 @@ def restore_to_a_revision(node):
     assert "kept" in before
     node.kubectl("delete secret password")
     wait_stored(node, "later")
-    restore, *rest = commands("Restore a kubeadm cluster")
+    dry_run, restore, *rest = commands("Restore a kubeadm cluster")
     titles = {title.start(): title[1] for title in re.finditer(r"\*\*(\d)/7\.", PAGES)}
     steps: dict[str, list[Step]] = {}
     for step in rest:
@@ -205,6 +205,7 @@ def restore_to_a_revision(node):
         return ""
 
     prompts = {r"(\d)/7 .*\n\s+Press Enter.*\n": do_step}
+    node.follow(dry_run, flags=f" --to-revision={revision}")
     node.follow(restore, prompts, f" --to-revision={revision}")
     assert not steps
     assert node.objects() == before
@@ -229,6 +230,8 @@ def let_stock_take_a_turn(node):
     node.wait_for_api()
     assert node.objects() == before
     node.run(f"sed --in-place 's|image: .*|image: {IMAGE}|' {manifest}")
+    # Until the kubelet has replaced the Pod, the API server is ready on the old one.
+    node.wait_for("crictl ps --name='^etcd$' -o json | grep userSpecifiedImage | grep kvorum")
     node.wait_for_api()
     assert node.objects() == before
 
