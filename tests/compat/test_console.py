@@ -28,6 +28,7 @@ MEASURED = {"status", "doctor", "space"}
 STREAMS = {"search", "usage", "space", "table", "counts", "whole"}
 """Progress comes before their result. The others answer with one JSON document."""
 REMOVED = {"identity"}
+REMOVED_FIELDS = {"space.is_outdated"}
 """Each has an upgrade step in the changelog."""
 
 Request = tuple[str, dict[str, Any]]
@@ -81,6 +82,8 @@ def differences(old: Any, new: Any, path: str) -> Iterator[str]:
     route, name = path.partition(".")[0], path.rpartition(".")[2]
     if isinstance(old, dict) and isinstance(new, dict):
         for field, value in old.items():
+            if f"{path}.{field}" in REMOVED_FIELDS:
+                continue
             if field not in new:
                 yield f"{path}.{field} is missing"
             elif field != "message":  # of an error: scripts have its kind

@@ -21,7 +21,6 @@ from tests.console.conftest import Site
 from tests.support.cluster import start_cluster, start_member
 from tests.support.console.running import start_console
 from tests.support.console.tunnel import Tunnel
-from tests.support.waiting import wait_until
 
 SLEEPY = """
 from itertools import count
@@ -160,30 +159,51 @@ def test_lease_is_on_one_page_while_earlier_ones_end() -> None:
     assert listed == ids
 
 
-def test_space_measures_again_or_says_that_it_is_outdated() -> None:
+def test_space_is_measured_again_after_any_change_unless_a_link_names_it() -> None:
     with (
         start_member("stock3.6") as member,
         Etcd([member.target], timeout_s=60) as etcd,
         start_console(f"--endpoints={member.target}") as console,
     ):
+        etcd.put("/a/key", "v")
+        first = console.call("space", reuse=True)["measurement"]
+        assert console.call("space", reuse=True)["measurement"] == first
+        etcd.delete("/a/key")
+        etcd.put("/b/key", "v")
+        for named, expected in ((first, "/a/"), ("", "/b/"), (first, "/b/")):
+            rows = console.call("space", reuse=True, measurement=named)["prefixes"]
+            assert [row["prefix"] for row in rows] == [expected]
+        first = console.call("space", history=True)["measurement"]
+        assert console.call("space", reuse=True)["measurement"] == first
+        etcd.call(lambda client: client.kv.compact(4))
+        assert console.call("space", reuse=True)["measurement"] != first
 
-        def after_growth(prefix: str) -> dict[str, Any]:
-            before = console.call("space", reuse=True)["file"]["size"]
-            for number in range(3):
-                etcd.put(f"{prefix}{number}", "v" * 1_000_000)
-            wait_until(
-                lambda: console.call("status")["members"][0]["in_use"] > before + 2_000_000,
-                "the writes are committed",
-            )
-            report = console.call("space", reuse=True)
-            assert report["file"]["size"] > before + 2_000_000
-            return report
 
-        report = after_growth("/a/")
-        assert (report["usage"]["keys"], report["is_outdated"]) == (3, False)
-        console.call("space", history=True)  # which is too costly to repeat unasked
-        report = after_growth("/b/")
-        assert (report["usage"]["keys"], report["is_outdated"]) == (3, True)
+@pytest.mark.parametrize("last", ["none", "put", "delete"])
+def test_tail_continues_only_in_the_history_of_its_cursor(last: str, site: Site) -> None:
+    """The same cursor, with a witness of another history, stands for a restore."""
+
+    def begin(**cursor: Any) -> dict[str, Any]:
+        with site.root.open("/api/tail", json.dumps(place | cursor).encode()) as response:
+            return json.loads(response.readline())
+
+    place, key = {"prefix": f"/tail-{last}/"}, f"/tail-{last}/key"
+    site.etcd.put(key, "old")
+    with site.root.open("/api/tail", json.dumps(place).encode()) as response:
+        batch = json.loads(response.readline())
+        if last != "none":
+            site.etcd.put(key, "new") if last == "put" else site.etcd.delete(key)
+            batch |= json.loads(response.readline())
+    cursor = {name: batch[name] for name in ("ranges", "first_state", "last_change")}
+    cursor |= {"after": batch["resume"], "may_skip": True}
+    site.etcd.put(key, "later")
+    assert not begin(**cursor)["has_gap"]
+    other = {
+        "first_state": cursor["first_state"] + "0",
+        "last_change": cursor["last_change"].replace(key.encode().hex(), b"/other".hex()),
+    }
+    assert begin(**cursor | other)["has_gap"]
+    site.etcd.delete(key)
 
 
 def test_undo_finds_a_deletion_whose_outcome_was_unknown(site: Site) -> None:

@@ -69,6 +69,7 @@ def test_usage_and_history_of_each_prefix_equal_the_model(site: Site) -> None:
                 current[key] = len(key + value)
         reports = [site.root.call("space", prefix=root, history=True)]
         site.etcd.delete_prefix(root)  # what follows is not read from the cluster
+        named = {"reuse": True, "measurement": reports[0]["measurement"]}
         for report in reports:
             prefix = report["trail"][-1]["prefix"]
             sizes = sorted(size for key, size in current.items() if key.startswith(prefix))
@@ -78,7 +79,7 @@ def test_usage_and_history_of_each_prefix_equal_the_model(site: Site) -> None:
             assert {name: sum(row[name] for row in rows) for name in expected} == expected
             assert [current[key["key"]] for key in report["largest"]] == sizes[::-1][:LARGEST_MAX]
             below = [row["prefix"] for row in rows if row["name"]]
-            reports += [site.root.call("space", prefix=one, reuse=True) for one in below]
+            reports += [site.root.call("space", prefix=one, **named) for one in below]
         assert len(reports) > 2
 
 

@@ -394,7 +394,7 @@ def test_value_follows_through_outages_and_either_survivor_serves_stale_reads(ta
             cluster.kill(killed)
             if killed:
                 tab.click("Refresh")
-                tab.sees(".tree .alert", re.compile("No quorum|No endpoint"))
+                tab.sees(".tree .alert", re.compile("The request failed|No endpoint"))
             tab.lists(".live", ["not updating"])
             tab.click("Show possibly stale data")
             tab.lists(".live, .value", ["possibly stale", f"round {killed}"])

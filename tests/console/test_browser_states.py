@@ -119,7 +119,7 @@ def test_every_view_shows_every_state(tab: Tab, kind: str, tmp_path: Path) -> No
                 lambda: (cluster.kill(1), cluster.kill(2)),
                 "No quorum",
                 no_quorum,
-                {"keys": "No quorum, or no answer", "space": "Measured|No quorum, or no answer"},
+                {"keys": "The request failed", "space": "Measured|The request failed"},
             ),
             State("quorum", lambda: restart(1, 2), "Healthy", retry, WORKING),
             State("full", fill, "Alarm: NOSPACE", full),
@@ -199,4 +199,5 @@ def test_open_pages_notice_that_the_database_fills(tab: Tab) -> None:
         for number in range(42):
             etcd.put(f"/big/{number}", "v" * 100_000)
         tab.sees("tr:has(.badge.warning)", "quota")
+        space.page.reload()
         space.sees(".named", "/big/")

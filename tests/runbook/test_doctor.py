@@ -81,7 +81,7 @@ def test_doctor_reports_nospace_online_and_offline(tmp_path: Path) -> None:
         bundle = tmp_path / "report.tar.gz"
         problems = told(answer_of("doctor", at, f"--bundle={bundle}", code=FAILED), "problem")
         (cure,) = problems.values()
-        assert "`kvorum defrag --cluster --auto-disalarm`" in cure
+        assert "`kvorum defrag --cluster --auto-disalarm --endpoints=" in cure
         with tarfile.open(bundle) as archive:
             files = {one.name: archive.extractfile(one) for one in archive.getmembers()}
             content = {name: file.read() for name, file in files.items() if file}

@@ -156,7 +156,7 @@ def cures(endpoint: str, subject: str, *flags: str, code: int = FAILED) -> list[
 
 def advice(at: str, subject: str, code: int = FAILED) -> list[str]:
     """The arguments of the first of `cures`."""
-    return [*shlex.split(cures(at.partition("=")[2], subject, code=code)[0])[1:], at]
+    return shlex.split(cures(at.partition("=")[2], subject, code=code)[0])[1:]
 
 
 def test_doctors_advice_ends_nospace() -> None:
@@ -166,10 +166,10 @@ def test_doctors_advice_ends_nospace() -> None:
     ):
         fill(server)
         defrag, top = cures(server.target, "alarms")
-        assert "Delete keys" in run(defrag, server.target, FAILED)  # the live data is too large
-        assert "big/" in run(top, server.target)
+        assert "Delete keys" in run(defrag, code=FAILED)  # the live data is too large
+        assert "big/" in run(top)
         calls.delete_call(DeleteRangeRequest(key=b"big/", range_end=b"big0"), timeout=DEADLINE_S)
-        run(defrag, server.target)
+        run(defrag)
         calls.put(b"big/again")
 
 
@@ -181,7 +181,7 @@ def test_advice_enables_and_cancels_a_downgrade() -> None:
         run(enable, endpoint)
         assert cluster.status(0).downgradeInfo.enabled
         (cancel,) = cures(endpoint, "upgrade", code=0)
-        run(cancel, endpoint)
+        run(cancel)
         assert not cluster.status(0).downgradeInfo.enabled
 
 
@@ -189,7 +189,6 @@ def test_advice_enables_and_cancels_a_downgrade() -> None:
 def test_advice_ends_a_corrupt_alarm_and_recovers_a_lost_quorum(tmp_path: Path) -> None:
     with start_cluster() as cluster, background_runs(tmp_path) as begin:
         endpoint = cluster.endpoints[0]
-        at = f"--endpoints={endpoint}"
         _, other = quoted(run("kvorum recover-quorum", endpoint, REFUSED))
         run(filled(other, OLD="m3", NEW="m4", URL="http://127.0.0.1:1") + " --dry-run", endpoint)
         member_id = cluster.status(2).header.member_id
@@ -199,7 +198,7 @@ def test_advice_ends_a_corrupt_alarm_and_recovers_a_lost_quorum(tmp_path: Path) 
             (replace,) = cures(endpoint, "alarms")
             cluster.stop(2)
             shutil.rmtree(cluster.members[2].data_dir)
-            replacing = begin(*shlex.split(replace)[1:], at)
+            replacing = begin(*shlex.split(replace)[1:])
             third = start_with_printed_flags(cluster, "kvorum", replacing.command_of("m3"))
             replacing.wait_done()
             calls.put(b"key")
@@ -207,14 +206,14 @@ def test_advice_ends_a_corrupt_alarm_and_recovers_a_lost_quorum(tmp_path: Path) 
             # The alarm of a member that is gone, as after a restore or `etcdctl member remove`.
             calls.alarm_call(alarm, DEADLINE_S)
             (disarm,) = cures(endpoint, "alarms")
-            run(disarm, endpoint)
+            run(disarm)
             calls.put(b"key")
 
         cluster.kill(1)
         cluster.kill(third)
         quick = "--command-timeout=2s"  # requests that need quorum time out
         (recover,) = cures(endpoint, "quorum", quick)
-        offline, add = re.findall(r": (kvorum .*)", run(f"{recover} {quick}", endpoint))
+        offline, add = re.findall(r": (kvorum .*)", run(recover))
         cluster.stop(0)
         run(filled(offline, DIR=cluster.members[0].data_dir))
         cluster.start(0)
@@ -278,7 +277,7 @@ def test_doctors_advice_renews_an_expiring_peer_certificate(
         peer_scheme="https", extra_flags=[*flags, "--peer-client-cert-auth"]
     ) as server:
         before = (tmp_path / "pki" / "m1.crt").read_bytes()
-        answer_of(*advice(f"--endpoints={server.target}", "certificates")[:-1])
+        answer_of(*advice(f"--endpoints={server.target}", "certificates"))
         assert (tmp_path / "pki" / "m1.crt").read_bytes() != before
         _, show = quoted(run("kvorum pki show", code=WRONG_USE))
         show = filled(show, HOST="127.0.0.1", PORT=server.peer_port)

@@ -1,12 +1,11 @@
 """Runs a command on a node whose member is a static Pod, and takes the connection from there."""
 
 import os
-import re
 import shlex
 import sysconfig
+from dataclasses import replace
 from pathlib import Path
 from shutil import which
-from typing import Final
 
 from kvorum.cli.kvorum.reporting import report_progress
 from kvorum.cli.kvorum.runner import CONNECTION_FLAGS, Operation, Work, run_operation
@@ -18,9 +17,7 @@ from kvorum.errors import ConfigError
 from kvorum.ops import static_pod
 from kvorum.ops.doctor.node import check_copies, check_image_and_data
 from kvorum.ops.documents import read_manifest
-
-_ADVICE: Final = re.compile(r"`(kvorum|etcdctl|etcdutl) ([^`]+)`")
-_NEEDS_FLAGS: Final = re.compile(r"etcdctl |kvorum (defrag|keys|member|upgrade)\b(?!.* --local)")
+from kvorum.ops.printed_commands import PrintedCommands
 
 
 class LocalNode:
@@ -35,13 +32,18 @@ class LocalNode:
             if not name.endswith("-timeout")
         )
         self._found = self._pod.connection() if self._pod and not self._is_told else {}
-        self._flags = shlex.join(f"--{name}={value}" for name, value in self._found.items())
 
     def run(self, work: Work) -> None:
         """Like `run_operation`."""
+        commands: PrintedCommands | None = None
+
+        def complete(text: str) -> str:
+            return commands.complete(text) if commands and self._found else text
 
         async def on_node(operation: Operation) -> None:
-            operation.checks.report_progress = lambda text: report_progress(self.complete(text))
+            nonlocal commands
+            commands = self.commands(operation)
+            operation.checks.report_progress = lambda text: report_progress(complete(text))
             try:
                 await work(operation)
             except ConnectDeadlineError:
@@ -54,31 +56,24 @@ class LocalNode:
         for name, value in self._found.items():
             self._call.flag_set.set(name, value)
         if self._found:
-            report_progress(f"found the cluster in {self.manifest}: {self._flags}")
+            flags = shlex.join(f"--{name}={value}" for name, value in self._found.items())
+            report_progress(f"found the cluster in {self.manifest}: {flags}")
         try:
             run_operation(self._call, on_node)
         except CommandError as error:
-            raise CommandError(error.code, error.text and self.complete(error.text)) from None
+            raise CommandError(error.code, error.text and complete(error.text)) from None
 
-    def complete(self, text: str) -> str:
-        """Add what the commands quoted in `text` need to run as printed on this node.
+    def commands(self, operation: Operation) -> PrintedCommands:
+        """Return how a printed command reaches the cluster.
 
-        They get the connection flags from the manifest, and a full path if the program is not in
-        PATH. Only `doctor` and --local read the manifest themselves. If other commands did, a
-        forgotten --endpoints would point them at the data of Kubernetes.
+        On a node it gets the connection flags from the manifest, and a full path if the program is
+        not in PATH. Only `doctor` and --local read the manifest themselves. If other commands did,
+        a forgotten --endpoints would point them at the data of Kubernetes.
         """
-
-        def completed(match: re.Match[str]) -> str:
-            program, words = match.groups()
-            is_whole = "--help" in words or "--endpoints" in words
-            if _NEEDS_FLAGS.match(f"{program} {words}") and not is_whole:
-                words += f" {self._flags}"
-            own = Path(sysconfig.get_path("scripts"), program)
-            if which(program) is None and own.exists():
-                program = shlex.quote(str(own))
-            return f"`{program} {words}`"
-
-        return _ADVICE.sub(completed, text) if self._found else text
+        programs = ("kvorum", "etcdctl", "etcdutl") if self._found else ()
+        own = (Path(sysconfig.get_path("scripts"), name) for name in programs if not which(name))
+        paths = {path.name: str(path) for path in own if path.exists()}
+        return replace(operation.commands(), paths=paths)
 
 
 def _read_problem(manifest: Path) -> str:

@@ -132,6 +132,8 @@ async def restore_command(call: Call) -> Documents:
         words.append(f"--to-time={format_time(time_ms)}")
     if backup.file.endswith(ENCRYPTED):
         words.append("--age-identity=KEY_FILE")
+    if backup.member_count > 1:
+        words.append("--all-members")
     yield {"command": shlex.join([*words, "--data-dir=restored.etcd"]), "backup": backup.directory}
 
 

@@ -3,14 +3,17 @@
 import asyncio
 import json
 import re
+import secrets
 from collections.abc import AsyncGenerator, Callable, Iterator, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass, field
+from functools import partial
 from typing import Any
 from weakref import WeakKeyDictionary
 
 from kvorum.client import Client, TlsOptions
 from kvorum.console.attempts import Attempts
+from kvorum.console.mismatches import Mismatches
 from kvorum.errors import ConfigError
 from kvorum.ops.backup.stores.store import Store
 from kvorum.ops.keys.browse import REVISION_MAX, Browser, intersect, readable_ranges
@@ -18,6 +21,7 @@ from kvorum.ops.keys.measurement import Measurement, Measurements
 from kvorum.ops.keys.names import parse_key
 from kvorum.ops.keys.pager import Range
 from kvorum.ops.observer import Observer
+from kvorum.ops.printed_commands import PrintedCommands
 from kvorum.proto.kv_pb2 import KeyValue
 from kvorum.proto.ranges import from_key_range, prefix_range
 
@@ -28,6 +32,18 @@ RESPONSE_BYTES = 400_000
 """A list ends after this much JSON, which keeps a response below 1 MB."""
 PROGRESS_S = 0.2
 """The interval between progress reports."""
+
+
+@dataclass(frozen=True, slots=True)
+class Origin:
+    """The cluster as it was when a measurement began."""
+
+    cluster_id: str
+    witness: str
+    oldest_revision: int
+    """0 for a measurement without the history."""
+    name: str = field(default_factory=partial(secrets.token_hex, 4))
+    """By which the page's links stay within the measurement."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -41,19 +57,13 @@ class Console:
     """The etcd user that the client acts as; empty if there is none."""
     allow_writes: bool
     store: Store | None
-    command_line: Callable[..., str]
-    """Turns arguments into a `kvorum` command for a shell, with the connection flags."""
+    commands: PrintedCommands
+    """For the console's own endpoints: a member's URL may lead to a twin."""
     observer: Observer
     measurements: Measurements = field(default_factory=Measurements)
-    origins: WeakKeyDictionary[Measurement, tuple[str, str, int]] = field(
-        default_factory=WeakKeyDictionary
-    )
-    """The cluster's ID, the witness and the bytes in use when each measurement began."""
+    origins: WeakKeyDictionary[Measurement, Origin] = field(default_factory=WeakKeyDictionary)
+    mismatches: Mismatches = field(default_factory=Mismatches)
     attempts: Attempts = field(default_factory=Attempts)
-
-    def command(self, program: str, *arguments: str) -> str:
-        """Return a command of `kvorum` or `etcdctl` that reaches this cluster."""
-        return program + self.command_line(*arguments).removeprefix("kvorum")
 
 
 class Call:

@@ -2,14 +2,12 @@
 
 import { call } from "./api.js";
 import { lineChart } from "./charts.js";
-import { followHealth, healthAgeS, isHealthOld, ownProblems } from "./health.js";
-import { page } from "./page.js";
+import { followHealth, healthAgeS, isHealthOld, nospaceAdvice, ownProblems } from "./health.js";
 import {
   ago,
   badge,
   button,
   card,
-  copyButton,
   facts,
   failure,
   fill,
@@ -29,6 +27,9 @@ import {
 const TONES = {
   leader: "accent",
   "no leader": "warning",
+  "not replicating": "warning",
+  "disk stalled": "problem",
+  damaged: "problem",
   unreachable: "problem",
   unstarted: "warning",
   healthy: "ok",
@@ -96,7 +97,7 @@ function summary({ id, revision, has_quorum, healthy, voters, leader, alarms, me
 
 function overview(status) {
   const { has_quorum, not_checked, members, samples, alarms } = status;
-  const [problems, advice] = [ownProblems(status), page.session.nospace_advice];
+  const problems = ownProblems(status);
   const quota = Math.min(...members.map((member) => member.reported_quota || Infinity));
   const hasQuota = quota < Infinity;
   return [
@@ -105,7 +106,7 @@ function overview(status) {
       { hidden: !problems.length },
       problems.length && h("strong", has_quorum ? "The cluster needs attention" : "No quorum"),
       problems.map((text) => h("p", text)),
-      alarms?.includes("NOSPACE") && h("p", prose(advice), " ", copyButton(advice.split("`")[1])),
+      alarms?.includes("NOSPACE") && nospaceAdvice(status),
     ),
     h(
       "div.notice",
@@ -188,7 +189,12 @@ const busiest = ({ rows, seconds, writes_only }) => [
       size(bytes / seconds),
     ]),
   ),
-  note("Sampled ", ago(0), writes_only ? ". Stock etcd reports no reads and no clients." : "."),
+  note(
+    `Sampled for ${seconds} s, `,
+    ago(0),
+    ". In the ranking, 10 kB count as one request.",
+    writes_only && " Stock etcd reports no reads and no clients.",
+  ),
 ];
 
 function findings({ verdict, findings }) {
@@ -203,7 +209,8 @@ function findings({ verdict, findings }) {
     );
   const passed = findings.filter((finding) => finding.severity === "ok");
   const others = findings.filter(
-    ({ severity, text }) => severity !== "ok" && !text.endsWith(": not requested"),
+    // The hot keys have a card of their own.
+    ({ severity, check }) => severity !== "ok" && check !== "hot keys",
   );
   // The header's "Healthy" is about serving requests, so the findings do not use such words.
   const count = (severity) =>

@@ -2,7 +2,7 @@
 
 import { stream } from "./api.js";
 import { tile, totalWeight } from "./charts.js";
-import { followHealth } from "./health.js";
+import { followHealth, nospaceAdvice } from "./health.js";
 import { command, page } from "./page.js";
 import { partialNote } from "./parts.js";
 import {
@@ -27,13 +27,12 @@ import {
 } from "./ui.js";
 
 const HUES_COUNT = 8;
-const OUTDATED = "These figures are outdated: the database has changed much since. Measure again.";
 const { pace } = page;
 
 export function space(main, params, signal) {
   const { prefix = "", by = "prefix" } = params;
   const [trail, text, result] = [h("nav.trail", { "aria-label": "Prefix" }), h("span"), h("div")];
-  const [problem, below] = [h("div"), h("div.stack")];
+  const [full, problem, below] = [h("div.alert", { hidden: true }), h("div"), h("div.stack")];
   const bar = h("progress", { "aria-label": "Progress", hidden: true });
   let running, last, received;
   const action = (label, change, more) =>
@@ -74,7 +73,6 @@ export function space(main, params, signal) {
     patch(result, treemap(rows, last, prefix, by, result.clientWidth));
     patch(
       below,
-      last.is_outdated && h("div.notice.warning", OUTDATED),
       last.is_everything && fileCard(last),
       rows.length && h("div.columns", usageCard(rows, last, by), largestCard(last)),
     );
@@ -87,6 +85,7 @@ export function space(main, params, signal) {
       prefix,
       by,
       reuse: true,
+      measurement: last?.measurement ?? params.measurement ?? "",
       partial: true,
       ...Object.assign(pace, change),
       ...more,
@@ -102,9 +101,13 @@ export function space(main, params, signal) {
       if (last.is_done) [pace.fast, running] = [false, null];
     } catch (error) {
       if (stop.aborted) return;
-      if (error.kind === "denied") last = undefined;
+      // The figures of a scan that has failed would pass for those of all keys.
+      if (error.kind === "denied" || !last?.is_done) last = undefined;
       if (last) draw(false);
-      else for (const part of [result, text, below]) fill(part);
+      else {
+        for (const part of [result, text, below]) patch(part);
+        for (const part of [bar, warning, ...Object.values(actions)]) part.hidden = true;
+      }
       fill(
         problem,
         failure(error, () => measure(change, more)),
@@ -116,6 +119,7 @@ export function space(main, params, signal) {
   fill(
     main,
     h("h1.unseen", "Space"),
+    full,
     h(
       "section.card",
       h("div.bar", trail, h("a.button", { href: href("keys", { prefix }) }, "Browse keys")),
@@ -128,22 +132,24 @@ export function space(main, params, signal) {
   );
   addEventListener("resize", () => last?.is_done && draw(false), { signal });
   measure({}, { history: Boolean(params.history) });
-  // When the file has changed by a tenth, the server decides whether the figures still hold.
-  let asked;
   followHealth(({ status }) => {
-    const file = status?.members.toSorted((one, other) => (other.size ?? 0) - (one.size ?? 0))[0];
-    const hasMoved = (name) => Math.abs(file[name] / (asked ?? last.file)?.[name] - 1) > 0.1;
-    if (running || !(file?.size && ["size", "in_use"].some(hasMoved))) return;
-    asked = file;
-    measure({});
+    full.hidden = !status?.alarms?.includes("NOSPACE");
+    if (full.hidden) return;
+    const quota = Math.min(...status.members.map((member) => member.reported_quota || Infinity));
+    const limit = quota < Infinity ? ` of ${size(quota)}` : "";
+    patch(full, h("strong", `The database has reached its quota${limit}`), nospaceAdvice(status));
   }, signal);
 }
 
-function crumbs({ trail }, by) {
+/** A link that stays within the measurement on the screen. */
+const within = ({ measurement = "" }, prefix, by) => href("space", { prefix, by, measurement });
+
+function crumbs(report, by) {
+  const { trail } = report;
   const steps = [{ prefix: "", name: "All keys" }, ...trail];
   return steps.map(({ prefix, name }, index) =>
     index < trail.length
-      ? h(prefix ? "a.mono" : "a", { href: href("space", { prefix, by }) }, name)
+      ? h(prefix ? "a.mono" : "a", { href: within(report, prefix, by) }, name)
       : h(prefix ? "h2.mono" : "h2", name),
   );
 }
@@ -169,8 +175,9 @@ const keyName = ({ name, is_truncated }) => (is_truncated ? `${name}…` : name)
 const keyTarget = ({ key, is_truncated }) => href("keys", is_truncated ? { prefix: key } : { key });
 
 /** The longer prefixes, the largest keys directly under this one, and the rest. */
-function rowsOf({ prefixes, largest, has_resources }, prefix, by) {
-  const linked = (row) => ({ ...weighed(row), link: href("space", { prefix: row.prefix, by }) });
+function rowsOf(report, prefix, by) {
+  const { prefixes, largest, has_resources } = report;
+  const linked = (row) => ({ ...weighed(row), link: within(report, row.prefix, by) });
   const keys = largest
     .filter((key) => key.is_child)
     .map((key) => ({ ...key, name: keyName(key), link: keyTarget(key), isKey: true }))
@@ -195,7 +202,7 @@ function rowsOf({ prefixes, largest, has_resources }, prefix, by) {
 }
 
 function treemap(rows, report, prefix, by, width) {
-  const grouping = (text, by) => [text, href("space", { prefix, by })];
+  const grouping = (text, by) => [text, within(report, prefix, by)];
   const groupings = {
     prefix: grouping("By prefix", "prefix"),
     kubernetes: grouping("By Kubernetes resource", "kubernetes"),

@@ -63,6 +63,7 @@ async def _console(operation: Operation) -> None:
     listener = plan_listener(*map(call.get_str, ("listen", "listen-cert", "listen-key")))
     if not user and tls and tls.cert_file:
         user = read_chain(tls.cert_file, any_label=True)[0].common_name
+    _pin_connection_flags(operation)
     shown = Console(
         client=operation.client,
         browser=Browser(operation.client),
@@ -70,10 +71,9 @@ async def _console(operation: Operation) -> None:
         user=user,
         allow_writes=call.get_bool("allow-writes"),
         store=open_store(call.get_str("store")) if call.get_str("store") else None,
-        command_line=operation.command_line,
+        commands=operation.commands().pinned(),
         observer=Observer(operation.client, tls),
     )
-    _pin_connection_flags(operation)
     # Wrong endpoints and credentials fail here, and not in the browser. It needs no quorum.
     try:
         await operation.client.cluster.member_list(linearizable=False)
