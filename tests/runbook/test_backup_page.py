@@ -106,6 +106,7 @@ def restore_the_cluster(operator: Operator) -> None:
     cluster = operator.cluster
     operator.open("operate/restore-cluster.md", "Restore a cluster")
     operator.run()
+    operator.run()
     from_store = (operator.home / "restored").rename(operator.home / "from-store")
     operator.run()  # from the snapshot file instead
     start = operator.pending.pop(0)
