@@ -155,7 +155,7 @@ CASES = {
     "lost quorum": Case("quorum", "1/3", lose_members(1, 2), recover_quorum),
     "peer URL": Case("peer URL", "", move_peer_url, paste_with_url),
     "quota": Case("quota usage", "", fill_and_compact),
-    "downgrade": Case("upgrade readiness", "", enable_downgrade),
+    "downgrade": Case("upgrade readiness", "downgrade to", enable_downgrade),
 }
 
 
