@@ -95,7 +95,7 @@ def test_doctor_reports_nospace_online_and_offline(tmp_path: Path) -> None:
         assert not [name for name, text in content.items() if b"big/" in text], "no keys in it"
         cluster.stop(0)
         report = answer_of("doctor", f"--data-dir={cluster.members[0].data_dir}", code=FAILED)
-        assert list(told(report, "problem").values()) == [cure]
+        assert list(told(report, "problem").values()) == [cure.replace(f" {at}", "")]
 
 
 def test_doctor_names_member_with_different_data(tmp_path: Path) -> None:
