@@ -44,8 +44,8 @@ def _revocations(member: MemberView, probe: HttpProbe) -> Findings:
     for labels in _series(probe, "kvorum_tls_certificate_revoked"):
         text = f"{member.label} uses a revoked certificate, {labels['path']}"
         fix = (
-            "Members with that CRL reject it. Issue a new pair with `kvorum pki issue --overwrite`,"
-            " or through your own CA, and install it; no restart is needed."
+            "Members with that CRL reject it. Issue a new pair with --overwrite (see `kvorum pki"
+            " issue --help`), or through your own CA, and install it; no restart is needed."
         )
         yield Finding(Severity.PROBLEM, Check.REVOKED, member.label, "revoked", text, fix)
 
