@@ -44,7 +44,9 @@ class DirectFile:
             except OSError as error:
                 if error.errno == errno.EIO:
                     raise unreadable(self._path, offset) from error
-                raise
+                if error.errno != errno.EINVAL:
+                    raise
+                count = os.preadv(self._fd, [buffer], start)  # it accepts the flag, but no read
             with suppress(ImportError, ValueError):  # no `ctypes`; or past the file's end
                 self._cached_blocks.update(_cached_blocks(self._fd, start, count))
             return buffer[skipped : min(count, skipped + size)]

@@ -20,6 +20,7 @@ from kvorum.server.scheduling.steps import run_steps
 from kvorum.server.scheduling.time_budget import Background, next_turn
 from kvorum.storage.bbolt.scrub import scrub_step
 from kvorum.storage.buckets import BUCKETS, Bucket
+from kvorum.threads import start_call
 
 START_DELAY_S: Final = 5.0
 """The clients that reconnect after a start go first."""
@@ -144,7 +145,8 @@ class Scrubber:
     async def _step(self, bucket: Bucket, start: bytes) -> bytes | None:
         """Take a step and pause. Returns where the next one starts."""
         view = self._backend.open_view()
-        step = asyncio.get_running_loop().run_in_executor(None, scrub_step, view, bucket, start)
+        # Not the loop's pool: without a free thread that raises, and may still take the step later.
+        step = asyncio.wrap_future(start_call(scrub_step, view, bucket, start))
         step.add_done_callback(lambda _: view.release())
         scrubbed = await asyncio.shield(step)
         for error in scrubbed.errors:
