@@ -173,8 +173,8 @@ PAST_FAULTS = {
             _REPAIR,
             "max(state.commit, place.index)), [], must_sync=True)",
             "max(state.commit, place.index)), "
-            "[one for one in contents.entries if one.index == max(state.commit, place.index)"
-            " and has_entry], must_sync=True)",
+            "[one for one in contents.entries if has_entry and one.index == place.index], "
+            "must_sync=True)",
         )
     ],
     "repair-takes-an-old-copy": [

@@ -52,6 +52,9 @@ def test_repair_keeps_the_entries_after_the_copy(sim):
     """The leader and the victim have an acknowledged write, which the copy's sender lacks."""
     values, leader, (victim, sender) = fill(sim, 4), sim.leader, sim.followers
     sim.run_until(lambda: len(sim.disks.of[victim].wal.snapshots) > 1, "a Raft snapshot")
+    values[b"copied"] = sim.put(b"copied")
+    sim.settle()
+    sim.run(0.5)
     sim.isolate(sender)
     values[b"late"] = sim.put(b"late")
     sim.crash(leader)

@@ -74,12 +74,12 @@ class Repair:
     """The repairs of one member, across the restarts of its server."""
 
     def __init__(self, config: Config, security: Security, log: Logger) -> None:
-        self.inbox = CopyInbox(log)
+        self.inbox = CopyInbox(log, self._forget_obstacle)
         self._config = config
         self._security = security
         self._log = log
         self._obstacle = ""
-        """Why the last attempt has failed."""
+        """Why the last attempt has failed; empty while a transfer is under way."""
         self._logged_s = 0.0
         self._contradicting: set[int] = set()
         """Peers with another history. Each of their copies would cost a restart in vain."""
@@ -108,7 +108,7 @@ class Repair:
         damage = server.maintenance.damage
         while True:
             if not damage.is_known:
-                self._obstacle = ""
+                self._forget_obstacle()
                 await damage.found.wait()
             started_s = monotonic_s()
             try:
@@ -248,6 +248,9 @@ class Repair:
             raise
         received.engine.close()
         return Copy(peer, message.snapshot, message.term, received.stored)
+
+    def _forget_obstacle(self) -> None:
+        self._obstacle = ""
 
     def _report(self, obstacle: Exception) -> None:
         """Log a new reason, but not each change of a number in it."""

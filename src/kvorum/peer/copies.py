@@ -14,7 +14,7 @@ import hmac
 import json
 import os
 import secrets
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import AsyncExitStack, closing, contextmanager
 from dataclasses import asdict, dataclass
 from functools import partial
@@ -86,10 +86,15 @@ class _Awaited:
 
 
 class CopyInbox:
-    """Asks for a copy, and takes it; implements `kvorum.rpc.http.router.PathService`."""
+    """Asks for a copy, and takes it; implements `kvorum.rpc.http.router.PathService`.
 
-    def __init__(self, log: Logger) -> None:
+    Args:
+        on_announced: called when a peer has agreed to send its copy.
+    """
+
+    def __init__(self, log: Logger, on_announced: Callable[[], None] = lambda: None) -> None:
         self._log = log
+        self._on_announced = on_announced
         self._awaited: _Awaited | None = None
 
     async def download(
@@ -133,6 +138,7 @@ class CopyInbox:
         if awaited is None or not hmac.compare_digest(token.encode(), awaited.token.encode()):
             return FixedReceiver(reject(403, "no such copy was asked for"), exchange)
         if request.method != "POST":
+            self._on_announced()
             return FixedReceiver(_DONE, exchange)
         receiver = SnapshotReceiver(os.fspath(awaited.target.parent))
         take = partial(self._take, awaited)

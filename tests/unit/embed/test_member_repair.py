@@ -7,6 +7,7 @@ import shutil
 import weakref
 from contextlib import asynccontextmanager
 from types import SimpleNamespace
+from urllib.parse import urlsplit
 
 import pytest
 
@@ -79,7 +80,7 @@ def zero_leaf(member):
     overwrite(database_of(member), leaf.start, bytes(leaf.end - leaf.start))
 
 
-async def test_running_leader_is_repaired_once_and_stays_live(tmp_path):
+async def test_running_leader_is_repaired_once_and_stays_live(tmp_path, monkeypatch):
     async with filled_cluster(tmp_path) as (member, *_):
         identity, old_state = (member.id, member.client_urls), weakref.ref(member.server.state)
         damage(member)
@@ -96,7 +97,30 @@ async def test_running_leader_is_repaired_once_and_stays_live(tmp_path):
         read_damage(member)
         await obstacle_of(member, "less than a day ago")
         assert "kvorum_db_repairing 0" in (await request(member, "/metrics")).text
+        during, open_received = [], repair.open_received
+
+        async def watched(*arguments, **options):
+            during.append((await request(member, "/metrics")).text)
+            return await open_received(*arguments, **options)
+
+        monkeypatch.setattr(repair, "open_received", watched)
         marker_of(member).unlink()
+        await repaired(member)
+        assert "kvorum_db_repairing 1" in during[0]
+
+
+@extended
+async def test_probe_that_connects_just_before_the_restart_is_answered(tmp_path):
+    async with filled_cluster(tmp_path) as (_, member, _):
+        url = urlsplit(member.client_urls[0])
+        reader, writer = await asyncio.open_connection(url.hostname, url.port)
+        damage(member)
+        read_damage(member)
+        await async_wait_until(lambda: member.is_repairing)
+        writer.write(b"GET /livez HTTP/1.0\r\n\r\n")
+        response = await reader.read()
+        writer.close()
+        assert response.endswith(b"\r\n\r\nok\n")
         await repaired(member)
 
 
