@@ -152,7 +152,7 @@ CASES = {
     "lost disk": Case(
         "member status", "unreachable", lose_members(2), replace_member(2, is_running=False)
     ),
-    "lost quorum": Case("quorum", "1/3", lose_members(1, 2), recover_quorum),
+    "lost quorum": Case("quorum", "0/3", lose_members(1, 2), recover_quorum),
     "peer URL": Case("peer URL", "", move_peer_url, paste_with_url),
     "quota": Case("quota usage", "", fill_and_compact),
     "downgrade": Case("upgrade readiness", "downgrade to", enable_downgrade),
