@@ -511,6 +511,35 @@ def test_leaked_pairs_are_revoked_without_a_restart(operator):
     assert_no_forced_restart(operator)
 
 
+@pytest.mark.extended
+@with_default_values
+def test_upgraded_pod_serves_before_the_first_crl_and_then_loads_it(operator, release_0_5_0):
+    compileall.compile_dir(release_0_5_0 / "src", quiet=1)
+    operator.kubelet.sources["0.5.0"] = release_0_5_0 / "src"
+    values, here = "--set=replicaCount=1", "kubectl exec etcd-0 --"
+    operator.run(f"helm install etcd {release_0_5_0}/deploy/chart {values} && {ROLLOUT}")
+    without_job = f"helm template etcd deploy/chart {values} --show-only=templates/statefulset.yaml"
+    operator.run(f"{without_job} | kubectl apply --server-side --field-manager=helm --filename=-")
+    operator.run(ROLLOUT)
+    pod = operator.pod("etcd-0")
+    assert __version__ in operator.run(f"{here} kvorum --version")
+    assert "ca.crl" not in operator.run(f"{here} ls /etc/etcd/member")
+
+    operator.run(f"{here} cp -rL /etc/etcd/client /tmp")
+    pair = "--cert /tmp/client/tls.crt --key /tmp/client/tls.key --cacert /tmp/client/ca.crt"
+    curl = f"{here} curl --silent {pair} https://localhost:2379/version"
+    operator.run(curl)
+    operator.run(f"{here} cat /tmp/client/tls.crt > client.crt")
+    operator.run("kubectl create configmap etcd-revoke --from-file=client.crt")
+    operator.run(f"helm upgrade etcd deploy/chart {values}")
+    operator.wait(lambda: any("CN=root" in job.log for job in operator.pods if job is not pod))
+    pod.prepare_volumes()
+    operator.wait(lambda: operator.attempt(curl).returncode)
+    operator.run(f"{here} etcdctl put key value")
+    assert operator.pod("etcd-0") is pod
+    assert_no_forced_restart(operator)
+
+
 OWN_SECRETS = """
 kvorum pki init
 kvorum pki issue server "member=*.etcd-headless.$NS.svc.cluster.local,etcd.$NS.svc.cluster.local"

@@ -27,7 +27,6 @@ from tests.support.stock import STOCK
 
 ROOT = Path(__file__).parents[3]
 NODE_ADDRESS, POD_NETWORK = "10.0.0.1", "10.244.0.0/16"
-SYNC_S = 5.0
 IMAGE_ENV = {
     "PATH": f"{Path(sys.executable).parent}:/usr/bin",
     "HOME": "/",
@@ -337,19 +336,7 @@ class Pod:
             for is_alive in self._verdicts("livenessProbe", process):
                 kill_unless_deleted(is_alive)
 
-        def update_member_secret():
-            """A kubelet updates all Secrets periodically. Once a Pod has started, a test does."""
-            for volume in self._spec["volumes"]:
-                if volume["name"] == "member-tls":
-                    secret, path = volume["secret"], self._own / "volumes" / volume["name"]
-                    while not (has_started.wait(SYNC_S) or self._deleted.is_set()):
-                        if files := self._secret(secret["secretName"]):
-                            self._project(path, files, secret["defaultMode"])
-
-        has_started = threading.Event()
-        self._kubelet.in_thread(update_member_secret)
         kill_unless_deleted(next(self._verdicts("startupProbe", process), True))
-        has_started.set()
         self._kubelet.in_thread(watch_liveness)
         while process.poll() is None and not self._kubelet.readiness_gate():
             time.sleep(0.1)

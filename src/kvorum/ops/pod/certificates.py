@@ -22,6 +22,7 @@ from kvorum.errors import ConfigError
 from kvorum.ops.errors import OperationError, ProgressCallback
 from kvorum.ops.http_probes import presented_certificate
 from kvorum.ops.pod import kubernetes
+from kvorum.ops.pod.crl import HAS_CRL
 from kvorum.ops.pod.release import read_replicas
 from kvorum.tls.authority import Authority, Usage
 from kvorum.tls.der import Cert
@@ -88,11 +89,12 @@ class _Secrets:
         """Store the history first, so that a crash leaves no pair in use that it lacks."""
         self._store_history()
         for role, secret in self._pairs.items():
-            files = self._read("ca.crt", "ca.crl") if role == "member" else self._read("ca.crt")
-            pair = {
+            files = self._read("ca.crt") | {
                 f"tls.{end}": (self._work / f"{role}.{end}").read_bytes() for end in ("crt", "key")
             }
-            secret.write(files | pair)
+            if role == "member":
+                files |= self._read("ca.crl") | {"tls.crt": HAS_CRL + files["tls.crt"]}
+            secret.write(files)
 
     def store_crl(self) -> None:
         self._store_history()

@@ -5,10 +5,15 @@ from base64 import b64decode
 import pytest
 from cryptography import x509
 
+from kvorum.durable import replace_file
+from kvorum.errors import ConfigError
 from kvorum.ops.errors import OperationError
 from kvorum.ops.pod import certificates, kubernetes
+from kvorum.ops.pod.crl import follow_crl
 from kvorum.tls.blocks import decode
 from kvorum.tls.der import Cert
+from kvorum.tls.pem import read_revoked
+from tests.support.waiting import wait_until
 
 
 class Release:
@@ -112,3 +117,22 @@ def test_invalid_entry_revokes_nothing_but_the_pairs_are_renewed(release):
         with pytest.raises(OperationError, match=r"1\.crt in the ConfigMap db-revoke: "):
             release.run_job(client, entry)
         assert (release.listed(), release.file("client") == client) == (set(), False)
+
+
+def test_member_starts_before_the_first_list_and_then_follows_it(release, tmp_path):
+    crl, client = tmp_path / "ca.crl", release.file("client")
+    (tmp_path / "tls.crt").write_bytes(client)  # plain PEM, as 0.10.0 wrote it
+    with follow_crl(crl) as loaded:
+        assert read_revoked([loaded]) == {}
+        release.run_job(client)
+        replace_file(crl, release.file("member", "ca.crl"))
+        wait_until(lambda: parsed(client).serial in read_revoked([loaded]))
+        crl.unlink()
+        with pytest.raises(ConfigError):
+            read_revoked([loaded])
+
+
+def test_lost_list_gets_no_empty_stand_in(release, tmp_path):
+    (tmp_path / "tls.crt").write_bytes(release.file("member"))
+    with follow_crl(tmp_path / "ca.crl") as loaded:
+        assert loaded == tmp_path / "ca.crl"

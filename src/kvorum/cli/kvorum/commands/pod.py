@@ -1,6 +1,7 @@
 """`kvorum pod`: the commands that run in the Pods of the Helm chart."""
 
 import os
+from contextlib import ExitStack
 from functools import partial
 from pathlib import Path
 
@@ -13,6 +14,7 @@ from kvorum.cli.shared.exits import CommandError
 from kvorum.cli.shared.pflag import BOOL, STRING, STRINGS
 from kvorum.ops.backup.workdir import work_directory
 from kvorum.ops.pod import kubernetes
+from kvorum.ops.pod.crl import follow_crl
 from kvorum.ops.pod.password import find_password_file, read_password
 from kvorum.ops.pod.release import VALUES_HASH, Release
 from kvorum.ops.pod.settings import PodSettings
@@ -28,11 +30,12 @@ _ONLY_IN_POD = "this command runs only in a Pod of the Helm chart"
 @flag("enable-auth", BOOL, False, "give a new cluster the root password of the Pod's Secret")
 @connection_flags
 def run(call: Context) -> None:
-    pod = _read_settings(call)
-    run_operation(call, lambda operation: Supervisor(pod, operation).run())
+    with ExitStack() as stack:
+        pod = _read_settings(call, stack)
+        run_operation(call, lambda operation: Supervisor(pod, operation).run())
 
 
-def _read_settings(call: Context) -> PodSettings:
+def _read_settings(call: Context, stack: ExitStack) -> PodSettings:
     release, ordinal = _read_release()
     data_dir = Path(_require_variable("ETCD_DATA_DIR"))
     read_root_password = None
@@ -50,11 +53,11 @@ def _read_settings(call: Context) -> PodSettings:
         values_hash=_require_variable(VALUES_HASH),
         read_root_password=read_root_password,
         relies_on_auth=has_tls and os.environ.get("ETCD_CLIENT_CERT_AUTH") == "false",
-        crl_variables=_crl_variables(),
+        crl_variables=_crl_variables(stack),
     )
 
 
-def _crl_variables() -> dict[str, str]:
+def _crl_variables(stack: ExitStack) -> dict[str, str]:
     """Return the variables that make the member load the chart's own CRL.
 
     The chart does not set them itself: the Job of an older image writes no such file.
@@ -64,7 +67,8 @@ def _crl_variables() -> dict[str, str]:
     names = ["ETCD_PEER_CRL_FILE"]
     if os.environ.get("ETCD_CLIENT_CERT_AUTH") == "true":
         names.append("ETCD_CLIENT_CRL_FILE")
-    return dict.fromkeys(names, path)
+    with offline():
+        return dict.fromkeys(names, str(stack.enter_context(follow_crl(Path(path)))))
 
 
 def _read_release() -> tuple[Release, int]:
