@@ -41,7 +41,8 @@ def find_covered(
     """
     keys = [one.cert.public_key() for one in named]
     paths = {one.path.resolve() for one in named}
-    named_current = {one.cert for one in current if one.path.resolve() in paths}
+    named_files = {(one.cert, one.file_name) for one in current if one.path.resolve() in paths}
+    named_current = {cert for cert, _ in named_files}
     kept = [
         one
         for one in current
@@ -65,7 +66,11 @@ def find_covered(
     def is_covered(one: Copy) -> bool:
         return one.cert not in kept_certs and (
             one.cert.public_key() in keys
-            or any(_precedes(one, origin, origin.cert in named_current) for origin in origins)
+            or any(
+                # A renamed copy in the CA's directory is not the latest of its original name.
+                _precedes(one, origin, (origin.cert, origin.file_name) in named_files)
+                for origin in origins
+            )
         )
 
     covered = {one.cert for one in known if is_covered(one)} | {one.cert for one in named}

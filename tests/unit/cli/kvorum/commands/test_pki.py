@@ -261,7 +261,10 @@ def test_revoke_of_another_node_s_copy_spares_the_own_file(pki: Commands, direct
     assert revoke(pki, path.name) == (serials_of(other), serials_of(own))
 
 
-def test_copies_without_a_generation_are_ordered_by_date(pki: Commands, directory: Path) -> None:
+@pytest.mark.parametrize("copy", ["stolen.pem", "pki/a-old.crt"])
+def test_copies_without_a_generation_are_ordered_by_date(
+    pki: Commands, directory: Path, copy: str
+) -> None:
     """As 0.10.0 wrote them."""
     pki("init")
     authority, pair, serials = Authority.open(directory), pair_in(directory, "a"), []
@@ -270,7 +273,9 @@ def test_copies_without_a_generation_are_ordered_by_date(pki: Commands, director
         serials.append(f"{read_certs(pair.cert)[0].serial_number:x}")
     for path in directory.glob("issued/*.pem"):
         write_certs(path, read_certs(path))
-    assert revoke(pki, f"pki/issued/a.crt-{serials[1]}.pem") == ({*serials[:2]}, {*serials[2:]})
+    kept = f"pki/issued/a.crt-{serials[1]}.pem"
+    shutil.copy(kept, copy)
+    assert revoke(pki, copy) == revoke(pki, kept) == ({*serials[:2]}, {*serials[2:]})
 
 
 @pytest.mark.parametrize("words", ["revoke pki/b.crt", "renew", "rotate-ca trust"])
