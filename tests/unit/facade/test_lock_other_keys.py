@@ -8,6 +8,7 @@ import pytest
 
 from kvorum import AsyncEtcd, Etcd, LockLostError, LockTimeoutError
 from kvorum.client import pages
+from kvorum.errors import NotElectionLeaderError
 from tests.support.waiting import TIMEOUT_S, wait_until
 
 
@@ -71,6 +72,29 @@ def test_holder_whose_key_loses_its_lease_has_lost_the_lock(etcd: Etcd) -> None:
         assert lost.result()
     with pytest.raises(LockLostError):
         hold.release()
+
+
+def test_holder_whose_key_loses_its_lease_cannot_write_beside_the_next(any_etcd: Etcd) -> None:
+    etcd = any_etcd
+    first = etcd.lock("job").acquire()
+    etcd.put(*etcd.get_keys("job/"), "")
+    with etcd.lock("job", timeout_s=0) as second:
+        etcd.put("state", "second", guard=second)
+        with pytest.raises(LockLostError):
+            etcd.put("state", "first", guard=first)
+        writes = [etcd.transactions.put(f"other/{number}", "") for number in range(126)]
+        etcd.transaction(success=writes, guard=second)
+    assert etcd.get("state") == "second"
+
+
+async def test_leader_whose_key_loses_its_lease_cannot_proclaim_it_back(endpoint: str) -> None:
+    async with AsyncEtcd(endpoint) as etcd, etcd.client.session() as session:
+        hold = await session.election(b"e").campaign(b"first")
+        await etcd.put(hold.key, "")
+        async with etcd.election("e", "second"):
+            with pytest.raises(NotElectionLeaderError):
+                await hold.proclaim(b"again")
+            assert await etcd.leader("e") == "second"
 
 
 def test_watch_of_a_leader_does_not_decode_other_keys(etcd: Etcd, endpoint: str) -> None:
