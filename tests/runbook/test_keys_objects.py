@@ -101,6 +101,43 @@ def test_list_has_no_churn_and_its_revisions_undo_a_line(site):
     site.keys("undelete", "", "--namespace=shop", "--revision=9-3", code=WRONG_USE)
 
 
+@pytest.mark.parametrize("is_compacted", [False, True])
+def test_line_of_a_stuck_deletion_undoes_only_what_it_counts(site, is_compacted):
+    held, earlier = "configmaps/shop/held", "configmaps/shop/earlier"
+    site.put(held), site.put(held, deletionTimestamp="now")
+    site.put(earlier), site.delete(earlier)
+    site.delete("namespaces/shop")  # this ends a line
+    revision = site.put("namespaces/shop")
+    if is_compacted:
+        site.calls.compact(revision)
+    site.delete(held)
+    line = answer_of("keys", "deletions", site.at)["deletions"][-1]
+    assert line["deleted"] == "1 configmaps"
+    site.keys("undelete", "", "--namespace=shop", f"--revision={line['revisions']}")
+    assert (b"deletionTimestamp" in site.get(held).value, site.get(earlier)) == (False, None)
+
+
+@pytest.mark.parametrize("words", [["namespaces/shop"], ["namespaces/", "--prefix"]])
+def test_namespace_that_is_named_by_its_key_brings_its_pods(site, words):
+    site.put("pods/shop/bare"), site.put("pods/kube-system/other")
+    site.put("namespaces/shop", deletionTimestamp="now")
+    site.delete("pods/shop/bare", "pods/kube-system/other", "namespaces/shop")
+    site.keys("undelete", *words)
+    assert (bool(site.get("pods/shop/bare")), site.get("pods/kube-system/other")) == (True, None)
+
+
+def test_definition_that_a_namespace_needs_names_the_way_to_its_other_resources(site):
+    definition = "apiextensions.k8s.io/customresourcedefinitions/sheets.example.com"
+    inside, outside = "example.com/sheets/shop/a", "example.com/sheets/kube-system/a"
+    site.put(definition), site.put(inside), site.put(outside)
+    site.put("namespaces/shop", deletionTimestamp="now")
+    site.put(definition, deletionTimestamp="now")
+    site.delete(inside, outside, definition, "namespaces/shop")
+    assert "undelete this key" in site.keys("undelete", "", "--namespace=shop").stderr
+    site.keys("undelete", definition)
+    assert site.get(outside)
+
+
 def test_rollback_deletes_no_object_and_takes_whole_names(site):
     web, neighbor = "deployments/shop/web", "deployments/shop/web-api"
     site.put(neighbor), site.put("deployments/shop/again")

@@ -26,6 +26,7 @@ from kvorum.ops.keys.deletions import (
 )
 from kvorum.ops.keys.history_reader import Gap, History, in_thread
 from kvorum.ops.keys.kubernetes import (
+    NAMESPACES,
     SERVICES,
     field_at,
     finished_at,
@@ -71,9 +72,12 @@ def is_followed(selection: Selection, root: bytes, key: bytes) -> bool:
     """Return whether an undo of the selection may need the history of a key."""
     if not key.startswith(root) or not key.startswith(BUSY, len(root)):
         return key.startswith(root) or selection.has(key)
-    if selection.namespace or selection.is_prefix:
+    if selection.namespace:
         return selection.has(key)
-    return key.startswith(split_key(selection.key)[1] + b"/", key.index(b"/", len(root)) + 1)
+    namespace = key[len(root) :].split(b"/", 2)[1]
+    if selection.has(key) or selection.has(root + NAMESPACES + namespace):
+        return True
+    return not selection.is_prefix and namespace == split_key(selection.key)[1]
 
 
 async def plan_objects(history: History, selection: Selection, deleted: Iterable[KeyAt]) -> Undo:

@@ -122,7 +122,8 @@ class _Restore:
             return
         if last := await self._last_value(parent):
             self._changes[parent] = Difference(parent, None, last)
-            self._note(parent, f"it is restored too, because {quote(child)} needs it")
+            rest = "for any other contents, undelete this key"
+            self._note(parent, f"it is restored too, because {quote(child)} needs it; {rest}")
             await self.choose_live_values([last])
             return
         siblings = prefix_range(parent[: parent.rindex(b"/") + 1])

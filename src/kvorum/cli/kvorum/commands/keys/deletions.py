@@ -100,6 +100,8 @@ async def _deletions(operation: Operation) -> None:
 async def _describe(history: History, burst: list[Deletion]) -> dict[str, str | None]:
     began, namespace = min(one.began for one in burst), namespace_of(burst[0])
     revisions = [one.revision for one in burst]
+    # Not from `began`, which for a stuck deletion may be compacted, or lie before other lines.
+    span = range(revisions[0], revisions[-1] + 1)
     where = common_prefix(*(one.key for one in burst))
     if any(one.key != where for one in burst):
         where = where[: where.rfind(b"/") + 1]
@@ -110,7 +112,7 @@ async def _describe(history: History, burst: list[Deletion]) -> dict[str, str | 
     return {
         "began": format_time(time_ms) if time_ms else None,
         # Only --namespace keeps out what was deleted in between.
-        "revisions": format_revisions(range(began, revisions[-1] + 1) if namespace else revisions),
+        "revisions": format_revisions(span if namespace else revisions),
         "where": format_key(namespace or where),
         "etcd_prefix": format_key(root_of(burst[0].key)) if namespace else None,
         "deleted": ", ".join(parts) or pluralize(len(burst), "key"),
