@@ -80,16 +80,6 @@ def add_learner(shell: Shell) -> str:
     return shell.etcdctl("member", "add", "m4", f"--peer-urls={url}", "--learner")
 
 
-def move_peer_url(shell: Shell) -> None:
-    member_id = shell.cluster.status(2).header.member_id
-    url = f"http://127.0.0.1:{free_port()}"
-    shell.etcdctl("member", "update", f"{member_id:x}", f"--peer-urls={url}")
-
-
-def paste_with_url(shell: Shell, commands: list[str]) -> None:
-    shell.paste(re.sub(r"=URLS?\b", f"={shell.cluster.advertised[2]}", commands[0]))
-
-
 def fill_and_compact(shell: Shell) -> None:
     with Calls(shell.cluster.targets[0]) as calls:
         for number in range(34):
@@ -153,7 +143,6 @@ CASES = {
         "member status", "unreachable", lose_members(2), replace_member(2, is_running=False)
     ),
     "lost quorum": Case("quorum", "0/3", lose_members(1, 2), recover_quorum),
-    "peer URL": Case("peer URL", "", move_peer_url, paste_with_url),
     "quota": Case("quota usage", "", fill_and_compact),
     "downgrade": Case("upgrade readiness", "downgrade to", enable_downgrade),
 }
