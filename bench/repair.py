@@ -107,9 +107,15 @@ def measure(command: list[str], rows: int, folder: Path) -> Iterator[str]:
         fresh_mib, marker = anonymous_mib(victim.pid), victim.data_dir / "member/snap/db.repaired"
         damage(victim)
         repair_s, repair_ms = p99_ms(lambda: wait(lambda: marker.exists() and is_ready(victim)))
-        share = anonymous_mib(victim.pid) / fresh_mib
+        repaired_mib = anonymous_mib(victim.pid)
         yield f"repair: {repair_s:.1f} s; put p99 {repair_ms / usual_ms:.2f} of the usual"
-        yield f"memory afterwards: {share:.2f} of the {fresh_mib:.0f} MiB after its first start"
+        victim.terminate()  # which saves its key index
+        victim.start()
+        wait(partial(is_ready, victim))
+        yield (
+            f"memory afterwards: {repaired_mib:.0f} MiB; {repaired_mib / fresh_mib:.2f} of that"
+            f" before, {repaired_mib / anonymous_mib(victim.pid):.2f} of a start with db.keys"
+        )
 
         replace_s, replace_ms = p99_ms(partial(replace, command, victim, members))
         yield f"member replace: {replace_s:.1f} s; put p99 {replace_ms / usual_ms:.2f} of the usual"
