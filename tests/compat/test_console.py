@@ -15,7 +15,9 @@ LIST_ROUTES = "from kvorum.console.app import READS, WRITES; print(*READS, *WRIT
 POD = "/registry/pods/shop/web"
 KEYS = {
     POD: json.dumps({"apiVersion": "v1", "kind": "Pod", "metadata": {"name": "web"}}),
-    "/registry/secrets/shop/db": '{"kind": "Secret", "metadata": {}, "data": {"a": "Yg=="}}',
+    "/registry/secrets/shop/db": json.dumps(
+        {"apiVersion": "v1", "kind": "Secret", "metadata": {}, "data": {"a": "Yg=="}}
+    ),
     "/a/b/c/d": "a  needle\n" * 20,
     "/a/b/e": '{"replicas": 3}',
     "/a/lines": "line\n" * 30_000,
@@ -25,6 +27,8 @@ KEYS = {
 VARYING = {"committed", "applied", "size", "in_use", "time_s", "size_bytes", "verdict"}
 MEASURED = {"status", "doctor", "space"}
 """These fields of these routes depend on the time, so only their types are compared."""
+SAMPLED = {"busy.rows", "busy.seconds"}
+"""The same for these fields, which depend on the requests during a sample."""
 STREAMS = {"search", "usage", "space", "table", "counts", "whole"}
 """Progress comes before their result. The others answer with one JSON document."""
 REMOVED = {"identity"}
@@ -36,7 +40,7 @@ Request = tuple[str, dict[str, Any]]
 
 def requests(revision: int) -> Iterator[Request]:
     """Yield requests that change no key. `/a/b/e` was replaced in `revision`."""
-    for name in ("session", "status", "doctor", "leases", "backups", "restore-command"):
+    for name in ("session", "status", "doctor", "leases", "backups", "restore-command", "busy"):
         yield name, {}
     yield "doctor", {"compare_data": True}
     yield "leases", {"offset": 1}
@@ -80,6 +84,8 @@ def requests(revision: int) -> Iterator[Request]:
 def differences(old: Any, new: Any, path: str) -> Iterator[str]:
     """Yield what `new` lacks or has changed. It may have more fields."""
     route, name = path.partition(".")[0], path.rpartition(".")[2]
+    if path in SAMPLED and type(old) is type(new):
+        return
     if isinstance(old, dict) and isinstance(new, dict):
         for field, value in old.items():
             if f"{path}.{field}" in REMOVED_FIELDS:

@@ -99,7 +99,7 @@ def object_prefix(key: bytes, depth: int) -> bytes:
     parts = path.split(b"/")
     if b"." in parts[0] and len(parts) > 2:
         parts[:2] = [b"%b.%b" % (parts[1], parts[0])]
-    if len(parts) < 2:
+    if len(parts) < 2 or not parts[0]:
         return b""
     if depth == 0:
         return b"/".join(parts)

@@ -13,6 +13,7 @@ from kvorum.client import Client
 from kvorum.errors import (
     CompactedError,
     ConfigError,
+    NoSpaceError,
     PermissionDeniedError,
     RequestTooLargeError,
     TooManyOpsError,
@@ -81,17 +82,23 @@ async def read_current(client: Client, keys: Iterable[bytes]) -> dict[bytes, Key
 
 async def read_at(client: Client, wanted: Sequence[KeyAt]) -> dict[KeyAt, KeyValue | None]:
     """Return some keys, each at its own revision, without those that this user may not read."""
-    gets = (RangeRequest(key=key, revision=revision) for key, revision in wanted)
+    gets = [RangeRequest(key=key, revision=revision) for key, revision in wanted]
+    middle = len(wanted) // 2
     try:
-        txn = await client.kv.txn().then(*(RequestOp(request_range=get) for get in gets)).commit()
+        if len(gets) == 1:
+            responses = [await client.kv.range(gets[0])]
+        else:
+            txn = client.kv.txn().then(*(RequestOp(request_range=get) for get in gets))
+            responses = [one.response_range for one in (await txn.commit()).responses]
     except WireError as error:
-        is_denied, middle = isinstance(error, PermissionDeniedError), len(wanted) // 2
+        is_denied = isinstance(error, PermissionDeniedError)
         if is_denied and not middle:
             return {}
-        if not (is_denied or (is_too_large(error) and middle)):
+        # A full member of etcd 3.5.1 or older refuses even a transaction that only reads.
+        if not (middle and (is_denied or is_too_large(error) or isinstance(error, NoSpaceError))):
             raise
         return await read_at(client, wanted[:middle]) | await read_at(client, wanted[middle:])
-    found = (next(iter(response.response_range.kvs), None) for response in txn.responses)
+    found = (next(iter(response.kvs), None) for response in responses)
     return dict(zip(wanted, found, strict=True))
 
 
