@@ -54,6 +54,10 @@ spec:
         - name: key
           mountPath: /etc/kubernetes/pki/apiserver-etcd-client.key
           readOnly: true
+        resources:
+          requests:
+            cpu: 10m
+            memory: 128Mi
         ports:
         - name: metrics
           containerPort: 2390

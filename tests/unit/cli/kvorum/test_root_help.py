@@ -30,7 +30,7 @@ def test_root_help_fits_on_a_screen_and_points_to_subcommands(
 
 def test_help_of_a_group_shows_its_commands(capfd: pytest.CaptureFixture[str]) -> None:
     text = reported(capfd, "keys")
-    assert "\n  rollback  Roll back all keys" in text
+    assert "\n  rollback   Roll back all keys" in text
     assert "Run 'kvorum keys COMMAND --help' for more." in text
     text = reported(capfd, "deploy")
     assert "Usage: kvorum deploy [flags] FILE\n" in text
