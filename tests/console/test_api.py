@@ -223,6 +223,13 @@ def test_concurrent_edits_have_one_winner_and_keep_the_lease(site: Site) -> None
     assert site.etcd.get("/edited") == b""
 
 
+def test_read_of_several_keys_is_checked_against_the_shown_cluster(site: Site) -> None:
+    site.etcd.put("/deep/er/key", "")  # an API server's prefix is sought at each of its levels
+    cluster = site.root.call("delete-preview", key="/deep/er/key")["cluster"]
+    assert site.root.call("delete-preview", key="/deep/er/key", cluster=cluster)["count"] == 1
+    site.etcd.delete("/deep/er/key")
+
+
 def test_delete_needs_a_current_preview_and_a_prefix(site: Site) -> None:
     site.etcd.put("/doomed/1", "")
     preview = site.root.call("delete-preview", prefix="/doomed/")

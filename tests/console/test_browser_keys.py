@@ -182,6 +182,7 @@ def test_open_value_follows_its_key_and_its_history_says_who_changed_what(
         site.etcd.put(key, json.dumps({**document, "spec": {"replicas": replicas}}))
 
     key = "/followed/web"
+    site.etcd.put("/followed/namespaces/kube-system", "")  # the mark of an API server's prefix
     tab.open(site.root, "keys", key=key)
     tab.sees(".pane", "This key does not exist.")
     write(1, "helm")
@@ -202,7 +203,7 @@ def test_open_value_follows_its_key_and_its_history_says_who_changed_what(
     write(3, "helm")
     tab.click("Show the new versions")
     tab.sees(".versions tr", "current")
-    site.etcd.delete(key)
+    site.etcd.delete_prefix("/followed/")
 
 
 def test_editor_keeps_work_warns_and_continues_after_a_conflict(

@@ -190,7 +190,7 @@ class KV(Service):
             TooManyOpsError: The transaction exceeds `--max-txn-ops`.
             DuplicateKeyError: It modifies a key more than once.
         """
-        method = TXN_READ if _only_reads(request) else TXN
+        method = TXN_READ if only_reads(request) else TXN
         return await self._call(method, request, timeout_s)
 
     async def compact(
@@ -206,7 +206,7 @@ class KV(Service):
         return await self._call(COMPACT, request, timeout_s)
 
 
-def _only_reads(request: TxnRequest) -> bool:
+def only_reads(request: TxnRequest) -> bool:
     return all(
         op.WhichOneof("request") == "request_range"
         for branch in (request.success, request.failure)

@@ -6,7 +6,7 @@ An endpoint may come to lead to another cluster, as a forwarded port does.
 from contextvars import ContextVar
 
 from kvorum.client.calls.call import DEFAULT, Timeout
-from kvorum.client.kv import KV
+from kvorum.client.kv import KV, only_reads
 from kvorum.console.attempts import UnknownOutcomeError
 from kvorum.errors import KvorumError, NoSpaceError, WireError
 from kvorum.ops.keys.reader import is_too_large
@@ -52,6 +52,10 @@ class CheckedKV(KV):
         return response
 
     async def commit(self, request: TxnRequest, *, timeout_s: Timeout = DEFAULT) -> TxnResponse:
+        if only_reads(request):
+            response = await super().commit(request, timeout_s=timeout_s)
+            require_shown(response.header.cluster_id)
+            return response
         if shown_cluster.get():
             # No transaction can compare the ID. Whoever may compare a key may also read it.
             await self.get(request.compare[0].key, count_only=True)

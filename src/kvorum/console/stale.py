@@ -2,7 +2,7 @@
 
 from kvorum.client.calls.call import DEFAULT, Timeout
 from kvorum.console.cluster_id import CheckedKV
-from kvorum.proto.rpc_pb2 import RangeRequest, RangeResponse
+from kvorum.proto.rpc_pb2 import RangeRequest, RangeResponse, TxnRequest, TxnResponse
 
 
 class SerializableKV(CheckedKV):
@@ -13,3 +13,9 @@ class SerializableKV(CheckedKV):
     async def range(self, request: RangeRequest, *, timeout_s: Timeout = DEFAULT) -> RangeResponse:
         request.serializable = True
         return await super().range(request, timeout_s=timeout_s)
+
+    async def commit(self, request: TxnRequest, *, timeout_s: Timeout = DEFAULT) -> TxnResponse:
+        for op in request.success:
+            if op.HasField("request_range"):
+                op.request_range.serializable = True
+        return await super().commit(request, timeout_s=timeout_s)

@@ -98,4 +98,5 @@ def start_console(
             process.send_signal(signal.SIGTERM)
         process.wait(DEADLINE_S)
         log.seek(0)
-        assert (process.returncode, log.read().decode()) == (0, "")
+        logged = log.read().decode()
+        assert (process.returncode, logged) == (0, ""), logged
