@@ -37,6 +37,7 @@ EXAMPLES = {
     "embedded.py": (["{folder}/data"], "start 1 at http://.*"),
     "list_and_watch.py": (["pods/", "{endpoint}"], "listed 0 keys|watching"),
     "lock.py": (["2", "{endpoint}"], "done"),
+    "service.py": (["one", "{endpoint}"], "one starts"),
     "watch.py": (["jobs/", "{endpoint}"], "watching"),
     "web.py": (["0", "{endpoint}"], "INFO: +Application startup complete."),
 }

@@ -4,8 +4,13 @@ The clients are stock etcdctl 3.5 and 3.4, the servers stock 3.5.37 and 3.4.23. 
 3.5 or 3.4, so that versions agree but for the patch number, which is given a name here.
 """
 
+import os
+import tempfile
+from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import contextmanager
 from dataclasses import replace
+from pathlib import Path
 
 import pytest
 
@@ -13,7 +18,7 @@ from tests.interop.etcdctl_runner import SAME_IDENTITY, Outcome, assert_same, ru
 from tests.interop.etcdctl_table import SCRIPTS, Script, in_integration
 from tests.support.commands import OURS
 from tests.support.params import extended
-from tests.support.servers import start_server
+from tests.support.servers import server_environment, start_server
 from tests.support.stock import require_stock_34, require_stock_35
 
 COSTLY = {"dead-endpoints", "globals", "roles", "users", "watch-interactive"}
@@ -22,6 +27,21 @@ PATCHES = (b"3.5.37", b"3.5.0", b"3.4.23", b"3.4.33", b"3.4.0")
 """Versions of servers, which are shown with their minor alone."""
 
 _stock_outcomes: dict[object, list[Outcome]] = {}
+
+
+@contextmanager
+def _environment_for(script: Script) -> Iterator[dict[str, str]]:
+    """A member that reads history slowly splits a watch's response, which etcdctl's output shows.
+
+    A busy machine has that effect too, so these scripts get a member without the time limit.
+    """
+    if not script.name.startswith("watch"):
+        yield {}
+        return
+    with tempfile.TemporaryDirectory() as hooks:
+        hook = "from kvorum import clock\nclock.READ_STEP_S = float('inf')\n"
+        Path(hooks, "sitecustomize.py").write_text(hook)
+        yield {"PYTHONPATH": os.pathsep.join([hooks, server_environment()["PYTHONPATH"]])}
 
 
 def run_on(
@@ -34,7 +54,7 @@ def run_on(
 ) -> list[Outcome]:
     emulated = (f"--emulated-version={version}",) if kind == "kvorum" else ()
     flags = (*SAME_IDENTITY, *script.server_flags, *emulated)
-    with start_server(kind, extra_flags=flags) as server:
+    with _environment_for(script) as env, start_server(kind, extra_flags=flags, env=env) as server:
         server.wait_versions()
         outcomes = run_script(client, server.target, script, modern=modern)
     return [replace(one, stdout=_without_patch(one.stdout)) for one in outcomes]

@@ -164,7 +164,7 @@ def test_watch_goes_on_while_its_user_keeps_the_permission(kind, tokens, tmp_pat
 
         watches = [watch(target, target.token(user), b"a1") for user in ("root", "reader", "both")]
         lost = watch(target, target.token("both"), b"a2")
-        as_root("UserChangePassword", name="both", password="new")
+        as_root("UserChangePassword", name="writer", password="new")
         as_root("UserDelete", name="writer")
         as_root("RoleRevokePermission", role="reader", key=b"a", range_end=b"b")
         as_root("RoleGrantPermission", name="reader", perm=READ_A)
