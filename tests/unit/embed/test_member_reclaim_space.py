@@ -231,11 +231,14 @@ async def test_nospace_recovery_tries_again_after_enough_scattered_deletes(
         with pytest.raises(NoSpaceError):
             await client.kv.put(b"large", bytes(QUOTA // 4))
         await async_wait_until(lambda: FULL in events.messages)
-        monkeypatch.setattr(nospace, "RETRY_S", 0)
         await delete_and_compact(client, b"0/", b"0/0010")
-        await member.server.maintenance.nospace_recovery._try()
+        # Not during a compaction: a poll from before it could have the half-done result copied.
+        with monkeypatch.context() as patch:
+            patch.setattr(nospace, "RETRY_S", 0)
+            await member.server.maintenance.nospace_recovery._try()
         assert len(order) == 1
         await delete_and_compact(client, b"0/", b"0/2800")
+        monkeypatch.setattr(nospace, "RETRY_S", 0)
         await async_wait_until(lambda: ROOM in events.messages)
         assert len(order) == 2
 
