@@ -67,8 +67,12 @@ class DirectFile:
 
 def _cached_blocks(fd: int, offset: int, size: int) -> list[int]:
     """Return the numbers of a range's blocks that are in the page cache. Source: mincore(2)."""
+    # No ctypes array: each length has a type of its own, which is a reference cycle.
+    states = bytearray(-(-size // BLOCK_BYTES))
     with mmap.mmap(fd, size, access=mmap.ACCESS_COPY, offset=offset) as mapped:
-        states = ctypes.create_string_buffer(-(-size // BLOCK_BYTES))
-        address = ctypes.c_void_p(ctypes.addressof(ctypes.c_char.from_buffer(mapped)))
-        ctypes.pythonapi.mincore(address, ctypes.c_size_t(size), states)
-    return [block for block, state in enumerate(states.raw, offset // BLOCK_BYTES) if state & 1]
+        ctypes.pythonapi.mincore(_address(mapped), ctypes.c_size_t(size), _address(states))
+    return [block for block, state in enumerate(states, offset // BLOCK_BYTES) if state & 1]
+
+
+def _address(buffer: mmap.mmap | bytearray) -> ctypes.c_void_p:
+    return ctypes.c_void_p(ctypes.addressof(ctypes.c_char.from_buffer(buffer)))
