@@ -98,6 +98,13 @@ class HeartbeatThread:
         self._beat_s = monotonic_s()
         threading.Thread(target=self._run, name="raft-heartbeat", daemon=True).start()
 
+    def release(self) -> None:
+        """Let go of the stopped server, which a repair frees before the thread has ended."""
+        self._build_heartbeats = list
+        self._send = lambda _messages: None
+        self._is_disk_stalled = lambda: False
+        self._on_stall = lambda _took_s, _source: None
+
     def beat(self) -> None:
         """Record a tick of the loop, and report a stall if it came late."""
         self.rebuild()
