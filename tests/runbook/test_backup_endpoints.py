@@ -2,6 +2,8 @@
 
 import asyncio
 import shutil
+import signal
+import time
 from contextlib import ExitStack
 from itertools import permutations
 
@@ -9,6 +11,7 @@ import pytest
 
 from kvorum.client import Client
 from kvorum.ops.backup.full.endpoints import NoMajorityError, fetch_own_cluster
+from kvorum.ops.backup.full.twins import START_ERROR_S
 from kvorum.proto.rpc_pb2 import LeaseGrantRequest
 from tests.support.backups import backup_service, backups_of, newest_of
 from tests.support.calls import Calls
@@ -227,3 +230,28 @@ def test_twin_is_refused_until_it_has_outlived_the_original(kind, tmp_path):
         assert back_up(live).returncode == DONE  # which a twin's lineage does not keep out
     first, second, third = (one.lineage for one in backups_of(str(store)))
     assert first == third != second
+
+
+@pytest.mark.extended
+def test_service_does_not_take_its_own_late_changes_for_a_twin(tmp_path):
+    (store := tmp_path / "store").mkdir()
+    with (
+        start_server() as server,
+        backup_service(str(store), f"--endpoints={server.target}", log=tmp_path / "log") as run,
+    ):
+        wait_until(lambda: backups_of(str(store)))
+        revision = put(server.target)
+        wait_until(lambda: newest_of(str(store)) == revision)
+        run.send_signal(signal.SIGSTOP)
+        try:
+            for _ in range(5):  # they wait in the socket, and get the time of their arrival
+                put(server.target)
+            server.kill9()
+            shutil.rmtree(server.data_dir)
+            server.restart()
+            in_doubt_until_s = time.monotonic() + 2 * START_ERROR_S
+            wait_until(lambda: time.monotonic() > in_doubt_until_s)
+        finally:
+            run.send_signal(signal.SIGCONT)
+        wait_until(lambda: run.poll() is not None or len(backups_of(str(store))) == 2)
+        assert run.poll() is None, (tmp_path / "log").read_text()

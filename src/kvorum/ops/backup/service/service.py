@@ -176,6 +176,7 @@ class Service:
                 new_lineage=self._divergence,
                 watched_lineage=recording.lineage,
                 is_for_auth=is_for_auth,
+                is_store_own=self._newest is not None,
                 make_room=lambda taken: self._maintenance.make_room(
                     self._stores, taken, self._in_use()
                 ),
