@@ -15,6 +15,18 @@ def since_boot_s() -> float:
     return time.clock_gettime(time.CLOCK_BOOTTIME)
 
 
+def run_queue_s() -> float:
+    """Return how long this thread has waited for a core, or 0 if the kernel does not tell.
+
+    Source: Linux, Documentation/scheduler/sched-stats.rst.
+    """
+    try:
+        with open("/proc/thread-self/schedstat", "rb", buffering=0) as file:
+            return int(file.read().split()[1]) / 1e9
+    except OSError:
+        return 0.0
+
+
 def unix_ms() -> int:
     """Return Unix time in milliseconds."""
     return time.time_ns() // 1_000_000

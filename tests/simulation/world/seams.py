@@ -168,7 +168,11 @@ def _clocks(kernel: Kernel) -> list[tuple[object, object]]:
     }
     # Nothing else of the module: a clock that is not simulated must fail.
     module = SimpleNamespace(CLOCK_BOOTTIME=time.CLOCK_BOOTTIME, **clocks)
-    return [(time, module), *((getattr(time, name), clock) for name, clock in clocks.items())]
+    return [
+        (time, module),
+        (clock.run_queue_s, lambda: monotonic() / 2),
+        *((getattr(time, name), simulated) for name, simulated in clocks.items()),
+    ]
 
 
 def _threads(kernel: Kernel) -> list[tuple[object, object]]:

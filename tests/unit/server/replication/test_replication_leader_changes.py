@@ -269,6 +269,15 @@ async def test_proposals_queued_before_a_transfer_succeed(tmp_path: Path) -> Non
         await asyncio.wait_for(proposal, DEADLINE_S)
 
 
+async def test_forwarded_proposal_in_a_gap_of_the_pace_survives_a_transfer(tmp_path: Path) -> None:
+    async with memory_cluster(tmp_path) as (_, (leader, follower, _)):
+        leader.node._pace._is_holding = True
+        proposal = put_nowait(follower, b"k")
+        await async_wait_until(lambda: leader.node._queue.batch)
+        leader.node.transfer_leader(follower.member_id)
+        await asyncio.wait_for(proposal, DEADLINE_S)
+
+
 @pytest.mark.parametrize("second_at", ["follower", "leader"])
 async def test_membership_change_right_after_another_succeeds_on_a_lagging_leader(
     tmp_path: Path, second_at: str
