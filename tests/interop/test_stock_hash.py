@@ -104,6 +104,7 @@ class Ours:
         self.book = LeaseBook(*LEASES)
         self.rules = rules
         self.store = Store(backend, self.book, rules=rules)
+        self.store.compaction_hashes.enabled = rules.hash_compactions
 
     def answer(self, request: Any) -> Answer:
         try:
@@ -163,6 +164,7 @@ class Ours:
         self._finish_compaction()
         made = self.store.compaction_hashes.newest_first()
         self.store = Store(backend, self.book, rules=self.rules)
+        self.store.compaction_hashes.enabled = self.rules.hash_compactions
         for one in reversed(made):
             self.store.compaction_hashes.add(one)
 

@@ -1,6 +1,10 @@
 """Comparing the members' data: damage is found, and nobody is accused who holds what he should."""
 
 from collections.abc import Callable
+from contextlib import suppress
+
+import pytest
+from grpc import RpcError
 
 from kvorum.mvcc.compaction import STEP_ROWS
 from kvorum.mvcc.keyvalue import key_of
@@ -91,6 +95,43 @@ def test_compact_hash_check_raises_alarm() -> None:
         wait_until(lambda: "CORRUPT" in str(cluster.status(0).errors), "there is no alarm")
         text = "Detected compaction hash mismatch"
         wait_until(lambda: any(text in member.log_text() for member in cluster.members))
+
+
+@pytest.mark.parametrize("leader", ["stock3.6"])
+def test_compact_hash_check_of_the_leader_alone_accuses_only_a_member_that_differs(leader) -> None:
+    """Without the feature gate, a follower hashes its compactions once the leader has asked."""
+    check = ["--feature-gates=CompactHashCheck=true", "--compact-hash-check-time=200ms"]
+    kinds = (leader, "kvorum", "kvorum")
+    with (
+        start_cluster(kinds, flags_of=lambda index, _: [] if index else check) as cluster,
+        Calls(cluster.targets[0]) as calls,
+    ):
+
+        def compact_again() -> None:
+            calls.put(b"other", b"")
+            calls.compact(calls.revision())
+
+        def is_confirmed() -> bool:
+            compact_again()
+            return "successfully checked hash on whole cluster" in cluster.members[0].log_text()
+
+        cluster.move_leader(0)
+        calls.put(b"key", b"sound")
+        wait_until(is_confirmed, "the followers' hashes", interval_s=0.2)
+        assert not cluster.status(0).errors
+        member_id = cluster.status(2).header.member_id
+        cluster.stop(2)
+        damage(cluster.members[2], b"key")
+        cluster.restart(2)
+
+        def has_alarm() -> bool:
+            with suppress(RpcError):  # the alarm refuses writes
+                compact_again()
+            return bool(cluster.status(0).errors)
+
+        wait_until(has_alarm, "the alarm", interval_s=0.2)
+        alarms = output_of(f"--endpoints={cluster.targets[0]}", "alarm", "list")
+        assert alarms.split() == [f"memberID:{member_id}", "alarm:CORRUPT"]
 
 
 def test_corrupt_check_ignores_unfinished_compaction() -> None:

@@ -35,12 +35,16 @@ class CompactionHash(NamedTuple):
 
 
 class CompactionHashes:
-    """The most recent compaction hashes. Each costs a full scan, so they must be `enabled`."""
+    """The most recent compaction hashes.
+
+    Each costs a full scan, and only a check that is off by default needs them. So they are
+    `enabled` by that check, or by the first request for one.
+    """
 
     __slots__ = ("_kept", "enabled")
 
-    def __init__(self, *, enabled: bool = False) -> None:
-        self.enabled = enabled
+    def __init__(self) -> None:
+        self.enabled = False
         self._kept: deque[CompactionHash] = deque(maxlen=HASHES_KEPT)
 
     def add(self, result: CompactionHash) -> None:

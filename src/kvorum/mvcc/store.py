@@ -99,6 +99,7 @@ class Store:
         reloads: how often the store was reloaded.
         writer: the open write transaction.
         pins: the revisions that compactions wait for.
+        is_damaged: the owner knows that some row is damaged.
         work: the work of all reads so far; see `mvcc.work`.
         counters: metrics. The number of keys is `len(store.index.live)`.
     """
@@ -127,9 +128,10 @@ class Store:
         self.rules = rules
         self.writer: WriteTxn | None = None
         self.counters = Counters()
+        self.is_damaged = False
         self.work = 0
         self.pins = Pins()
-        self.compaction_hashes = CompactionHashes(enabled=rules.hash_compactions)
+        self.compaction_hashes = CompactionHashes()
         self.reload(backend, stored)
 
     def reload(self, backend: Backend, stored: StoredIndex | None = None) -> None:
@@ -312,7 +314,9 @@ class Store:
         self.index.key_counts.forget(revision)
         self.backend.put(META, SCHEDULED_COMPACT_REV, row_key(revision))
         hashing = None
-        if self.compaction_hashes.enabled:
+        # Without a live key, HashKV changes while rows are deleted, and a stock leader's periodic
+        # check would raise CORRUPT. It skips a member that answers with a compaction hash.
+        if self.compaction_hashes.enabled or (self.rules.hash_compactions and not self.index.live):
             hashing = CompactionHashing(self, revision, previous)
         compaction = Compaction(self, revision, hashing)
         self.compactions.append(compaction)

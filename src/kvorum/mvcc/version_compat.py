@@ -25,7 +25,7 @@ class Rules:
     """HashKV accepts the compact revision itself."""
 
     hash_compactions: bool = True
-    """A compaction computes a hash, which HashKV returns for its revision."""
+    """HashKV returns the hash of a compaction for its revision; see `CompactionHashes`."""
 
     hash_ignored_meta: frozenset[bytes] = frozenset((CONSISTENT_INDEX, TERM, STORAGE_VERSION))
     """Keys of the bucket `meta` that Hash skips."""

@@ -40,6 +40,7 @@ class Client:
         self.book = book
         self.events: list[tuple[int, list[Event]]] = []
         self.store = Store(backend, book, self._on_events, rules=rules)
+        self.store.compaction_hashes.enabled = rules.hash_compactions
 
     def _on_events(self, revision: int, events: list[Event]) -> None:
         assert revision == self.store.revision
@@ -57,6 +58,7 @@ class Client:
             keys.clear()
         rules = self.store.rules
         self.store = Store(self.backend, self.book, self._on_events, rules=rules, stored=stored)
+        self.store.compaction_hashes.enabled = rules.hash_compactions
 
     def put(self, key: bytes, value: bytes = b"", **options: Any) -> PutResponse:
         request = PutRequest(key=key, value=value, **options)

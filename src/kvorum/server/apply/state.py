@@ -8,7 +8,6 @@ Long work (compaction, syncing watchers) runs in steps, with requests served in 
 """
 
 import asyncio
-import dataclasses
 from collections.abc import Callable, Sequence
 from functools import partial
 from typing import Any, Final
@@ -139,14 +138,9 @@ class State:
     def _open_store(self, options: ServerOptions, rules: Rules, stored: StoredIndex) -> None:
         """Call it after the lessor is made: the store attaches keys to leases."""
         self.store = Store(
-            self.backend,
-            self.lessor,
-            rules=dataclasses.replace(
-                rules, hash_compactions=rules.hash_compactions or options.compact_hash_check
-            ),
-            on_compacted=self._compacted,
-            stored=stored,
+            self.backend, self.lessor, rules=rules, on_compacted=self._compacted, stored=stored
         )
+        self.store.compaction_hashes.enabled = options.compact_hash_check
         self.compaction_pace = CompactionPace(
             self.store, options.compaction_batch_limit, options.compaction_sleep_interval_s
         )

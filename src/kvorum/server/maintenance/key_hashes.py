@@ -48,6 +48,7 @@ class KeyHashes:
         """Return the KV hash at a revision (0: current).
 
         For a compacted revision this is the compaction's hash, which peers compare with theirs.
+        The first such request may find none, and is answered as after a restart.
 
         Raises:
             CompactedError, FutureRevisionError
@@ -55,6 +56,8 @@ class KeyHashes:
         """
         store = self._store
         if revision > 0:  # for a compaction, 0 is a real revision and not "current"
+            if revision <= store.compact_revision and store.rules.hash_compactions:
+                store.compaction_hashes.enabled = True
             while any(
                 compaction.revision == revision and compaction.is_hashing
                 for compaction in store.compactions

@@ -273,7 +273,7 @@ async def test_failed_batch_is_not_partly_committed(tmp_path: Path) -> None:
 async def test_finished_compaction_is_logged_as_in_stock(tmp_path: Path, version: Version) -> None:
     """Fields of 3.5.1 and of 3.6.16 (which names the hash, too, where there is one)."""
     events: list[Event] = []
-    async with running(tmp_path, emulated_version=version.short) as server:
+    async with running(tmp_path, emulated_version=version.short, compact_hash_check=True) as server:
         server.state._log = server.state.applier._log = Logger(events.append)
         for _ in range(4):
             await put(server, b"a")
