@@ -1,10 +1,9 @@
 """Reference forms of backend rows, reads and hashes, which the product computes in other ways."""
 
-from types import SimpleNamespace
+import google_crc32c
 
-from kvorum.mvcc.hashing import hash_database
 from kvorum.mvcc.requests import range_at
-from kvorum.storage.buckets import BUCKETS
+from kvorum.storage.buckets import BUCKETS, META
 
 
 def revision_key(main, sub):
@@ -22,7 +21,10 @@ def tombstone_key(main, sub):
 
 def hash_all(backend, ignored_meta):
     """Maintenance.Hash of an open backend, uncommitted rows included."""
-
-    buckets = {bucket.name: bucket for bucket in BUCKETS}
-    database = SimpleNamespace(rows=lambda name: backend.scan(buckets[name]))
-    return [*hash_database(database, ignored_meta)][-1]
+    parts = []
+    for bucket in BUCKETS:
+        parts.append(bucket.name)
+        for key, value in backend.range(bucket, b"", None):
+            if bucket is not META or key not in ignored_meta:
+                parts += key, value
+    return google_crc32c.value(b"".join(parts))

@@ -17,7 +17,7 @@ from kvorum.errors import CompactedError, FutureRevisionError
 from kvorum.mvcc.revision import NEVER_COMPACTED, first_row, is_tombstone, main_of
 from kvorum.storage.buckets import BUCKETS, KEY, META
 lazy from kvorum.mvcc.store import Store
-lazy from kvorum.storage.files import DatabaseFile
+lazy from kvorum.storage.bbolt import BoltFile
 
 HASH_CHUNK_ROWS = 1000
 HASH_CHUNK_BYTES = 512 * 1024
@@ -140,13 +140,16 @@ def covered(
     return [*older, *rows[split:]]
 
 
-def hash_database(database: DatabaseFile, ignored_meta: Container[bytes]) -> Iterator[int]:
+def hash_database(database: BoltFile, ignored_meta: Container[bytes]) -> Iterator[int]:
     """Yield the hash of all buckets so far, a chunk of rows at a time (Maintenance.Hash)."""
     crc = 0
     for bucket in BUCKETS:
         crc = int(google_crc32c.extend(crc, bucket.name))
-        for rows in database.rows(bucket.name):
-            kept = [row for row in rows if row[0] not in ignored_meta] if bucket is META else rows
-            crc = extended(crc, kept)
+        if bucket is META:
+            for rows in database.rows(META.name):
+                crc = extended(crc, [row for row in rows if row[0] not in ignored_meta])
+            continue
+        for packed in database.packed_rows(bucket.name):
+            crc = int(google_crc32c.extend(crc, b"".join(packed.joined)))
             yield crc
     yield crc

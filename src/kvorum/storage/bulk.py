@@ -10,9 +10,9 @@ from typing import BinaryIO, Final
 from kvorum.durable import start_writeback
 from kvorum.errors import ConfigError
 from kvorum.storage.bbolt import BoltFile, BoltLayout, write_bolt
-from kvorum.storage.bbolt.layout import CHUNK_BYTES, TXID, Source
+from kvorum.storage.bbolt.layout import CHUNK_BYTES, TXID
 from kvorum.storage.buckets import BUCKETS
-from kvorum.storage.files import DatabaseFile, Progress
+from kvorum.storage.files import DatabaseFile, Progress, sources_of
 from kvorum.storage.new_database import open_private
 
 COPY_SIZE_FACTOR: Final = 2
@@ -33,7 +33,7 @@ def copy_database(
         CorruptionError: `source` is corrupt.
         OSError: `path` exists, the disk is full, or another system error.
     """
-    write = partial(write_bolt, buckets=_buckets_of(source), stamp=stamp)
+    write = partial(write_bolt, buckets=sources_of(source), stamp=stamp)
     _create(path, write, source.size_bytes, progress)
 
 
@@ -80,7 +80,7 @@ def _create(
 
 def copy_size(source: DatabaseFile) -> int:
     """Return the size of the file that `copy_database` would write. It reads all rows."""
-    return BoltLayout(_buckets_of(source), dense=True).size_bytes
+    return BoltLayout(sources_of(source), dense=True).size_bytes
 
 
 def check_disk_space(action: str, *sources: DatabaseFile, spare_bytes: int = 0) -> None:
@@ -104,7 +104,3 @@ def check_buckets(source: DatabaseFile) -> None:
             f"{source.path} has a bucket {name.decode(errors='backslashreplace')!r} that etcd"
             " does not have, so it is not etcd's database"
         )
-
-
-def _buckets_of(source: DatabaseFile) -> list[tuple[bytes, Source]]:
-    return [(name, partial(source.rows, name)) for name in source.bucket_names()]

@@ -5,13 +5,15 @@ detects the format and validates everything that it reads.
 """
 
 from collections.abc import Callable, Generator, Iterator
+from functools import partial
 from pathlib import Path
 from types import TracebackType
 from typing import Final, Protocol, Self
 
 from kvorum.errors import ConfigError
 from kvorum.storage.bbolt import BoltFile, is_bolt
-from kvorum.storage.lmdb import LmdbFile, is_lmdb
+from kvorum.storage.bbolt.layout import Source
+lazy from kvorum.storage.lmdb import LmdbFile, is_lmdb
 
 Row = tuple[bytes, bytes]
 Progress = Callable[[int, int], None]
@@ -92,6 +94,12 @@ def open_database(path: Path, *, lock: bool = True) -> DatabaseFile:
         f"{path} is not an etcd database: expected a snapshot, or a copy of member/snap/db"
         f" written by Kvorum or stock etcd; it looks like {_looks_like(head)}"
     )
+
+
+def sources_of(database: DatabaseFile) -> list[tuple[bytes, Source]]:
+    """Return each bucket's name with the source of its rows, to write a bbolt file."""
+    read = database.packed_rows if isinstance(database, BoltFile) else database.rows
+    return [(name, partial(read, name)) for name in database.bucket_names()]
 
 
 def check_rows(database: DatabaseFile, *, but: bytes = b"") -> Generator[None]:

@@ -12,7 +12,8 @@ from hashlib import sha256
 from typing import Final
 
 from kvorum.storage.bbolt import BoltLayout
-from kvorum.storage.files import DatabaseFile, Row
+from kvorum.storage.bbolt.layout import Chunk, Source
+from kvorum.storage.files import DatabaseFile, sources_of
 
 TRAILER_BYTES: Final = 32
 """A snapshot file is whole pages plus this trailer, so size % 512 == 32."""
@@ -30,9 +31,8 @@ class SnapshotStream:
     """
 
     def __init__(self, source: DatabaseFile, *, tick: Callable[[], None] | None = None) -> None:
-        self._source = source
         self._tick = tick
-        buckets = [(name, partial(self._rows, name)) for name in source.bucket_names()]
+        buckets = [(name, partial(self._ticking, rows)) for name, rows in sources_of(source)]
         self._layout = BoltLayout(buckets, dense=True)
 
     @property
@@ -52,8 +52,8 @@ class SnapshotStream:
             yield chunk
         yield digest.digest()
 
-    def _rows(self, bucket: bytes) -> Iterator[list[Row]]:
-        for rows in self._source.rows(bucket):
+    def _ticking(self, source: Source) -> Iterator[Chunk]:
+        for rows in source():
             if self._tick is not None:
                 self._tick()
             yield rows

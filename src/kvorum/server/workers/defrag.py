@@ -8,7 +8,7 @@ from typing import Final
 
 from kvorum.server.workers.worker import run_worker, watch_input
 from kvorum.storage.bbolt import BoltFile, write_bolt
-from kvorum.storage.bbolt.pages import Row
+from kvorum.storage.bbolt.packed_rows import PackedRows
 from kvorum.storage.buckets import BUCKETS, Bucket
 
 SYNC_BYTES: Final = 32 << 20
@@ -29,10 +29,10 @@ def _copy(source: BoltFile, arguments: list[str]) -> None:
                 synced_bytes = size_bytes
 
 
-def _rows(source: BoltFile, bucket: Bucket) -> Iterator[list[Row]]:
+def _rows(source: BoltFile, bucket: Bucket) -> Iterator[PackedRows]:
     """Yield a bucket's rows, as long as the member wants the result."""
     check = watch_input()
-    for rows in source.rows(bucket.name):
+    for rows in source.packed_rows(bucket.name):
         check()
         yield rows
 

@@ -18,6 +18,7 @@ from kvorum.storage.bbolt.format import (
     is_page_size,
     unpack_meta,
 )
+from kvorum.storage.bbolt.packed_rows import PackedRows
 from kvorum.storage.bbolt.pages import (
     FIRST_DATA_PAGE,
     BadPage,
@@ -26,7 +27,7 @@ from kvorum.storage.bbolt.pages import (
     bucket_of,
     read_at,
 )
-from kvorum.storage.bbolt.tree import Owners, find, find_in, last_row, walk
+from kvorum.storage.bbolt.tree import Owners, find, find_in, last_row, walk, walk_packed
 from kvorum.storage.damage import ADVICE, DamageError
 
 _ROOT_OWNER: Final = 1
@@ -104,6 +105,17 @@ class BoltFile:
             return
         try:
             yield from walk(self._pages, found.root, start, self._owners, found.owner, bucket)
+        except BadPage as bad:
+            raise self._pages.damaged(bad, bucket) from bad
+
+    def packed_rows(self, bucket: bytes) -> Iterator[PackedRows]:
+        """Like `rows`, but faster to hash or copy."""
+        found = self._buckets.get(bucket)
+        if found is None or not found.root:
+            yield from map(PackedRows, self.rows(bucket))
+            return
+        try:
+            yield from walk_packed(self._pages, found.root, self._owners, found.owner, bucket)
         except BadPage as bad:
             raise self._pages.damaged(bad, bucket) from bad
 

@@ -8,6 +8,7 @@ from typing import Final
 
 from kvorum.clock import monotonic_s, read_deadline_s
 from kvorum.storage.bbolt.format import BRANCH, BUCKET_FLAG
+from kvorum.storage.bbolt.packed_rows import PackedRows
 from kvorum.storage.bbolt.pages import (
     BadPage,
     Page,
@@ -55,36 +56,57 @@ def walk(
     Raises:
         BadPage: the tree is corrupt.
     """
-    element_flag, end_s = BUCKET_FLAG if bucket is None else 0, read_deadline_s()
+    element_flag = BUCKET_FLAG if bucket is None else 0
+    for leaves in _walk_leaves(pages, root, start, owners, owner):
+        rows: list[Row] = []
+        for page_id, page in leaves:
+            rows += leaf_rows(page_id, page, element_flag, bucket or b"")
+        if rows and rows[0][0] < start:
+            del rows[: bisect_left(rows, start, key=_first)]
+        if rows:
+            yield rows
+
+
+def walk_packed(
+    pages: Pages, root: int, owners: Owners, owner: int, bucket: bytes
+) -> Iterator[PackedRows]:
+    """Like `walk`, for all rows of a bucket other than the root."""
+    for leaves in _walk_leaves(pages, root, b"", owners, owner):
+        rows = PackedRows()
+        for page_id, page in leaves:
+            rows.add_leaf(page_id, page, bucket)
+        yield rows
+
+
+def _walk_leaves(
+    pages: Pages, root: int, start: bytes, owners: Owners, owner: int
+) -> Iterator[list[tuple[int, Page]]]:
+    """Yield the leaves of each chunk, with their page IDs. Their rows are not checked."""
     met = bytearray(pages.high_water)
-    batch: list[Row] = []
-    batch_pages, batch_pages_max = 0, BATCH_BYTES // pages.page_size
+    leaves: list[tuple[int, Page]] = []
+    room_bytes, end_s = BATCH_BYTES, read_deadline_s()
     stack: list[Place] = [(root, b"", None, 0)]
     while stack:
         page_id, low, high, _ = place = stack.pop()
-        if any(met[page_id : page_id + 1]):  # before its bounds, which it then fails as well
+        if page_id < len(met) and met[page_id]:  # before its bounds, which it then fails as well
             raise BadPage(page_id, "multiple references")
         kind, page = pages.read(page_id, low, high)
         run = page[4]
-        if run > 1 and any(met[page_id : page_id + run]):
-            raise BadPage(page_id, "multiple references")
-        met[page_id : page_id + run] = b"\1" * run
+        for one in range(page_id, page_id + run):
+            if met[one]:
+                raise BadPage(page_id, "multiple references")
+            met[one] = 1
         owners.claim(page_id, run, owner)
         if kind == BRANCH:
             stack += reversed(_children_from(place, page, start))
             continue
-        rows = leaf_rows(page_id, page, element_flag, bucket or b"")
-        if not rows:
-            continue
-        if rows[0][0] < start:
-            del rows[: bisect_left(rows, start, key=_first)]
-        batch += rows
-        batch_pages += run
-        if batch and (batch_pages >= batch_pages_max or monotonic_s() >= end_s):
-            yield batch
-            batch, batch_pages, end_s = [], 0, read_deadline_s()
-    if batch:
-        yield batch
+        leaves.append((page_id, page))
+        room_bytes -= run * pages.page_size
+        if room_bytes <= 0 or monotonic_s() >= end_s:
+            yield leaves
+            leaves, room_bytes, end_s = [], BATCH_BYTES, read_deadline_s()
+    if leaves:
+        yield leaves
 
 
 def _children_from(place: Place, page: Page, start: bytes) -> list[Place]:
