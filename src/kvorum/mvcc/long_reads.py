@@ -11,8 +11,9 @@ compaction (`mvcc.pins`). If a leader's snapshot replaces the store (`Store.relo
 It holds the response in memory, plus a row key and a sort key for each filtered or sorted key.
 Sort keys come from the index, or for an older revision or a sort by value from the values, which
 are read again once the selection is known. A `streamed` read also keeps the row keys of its
-response (`mvcc.response_body`), and beyond `HELD_BYTES_MAX` only those: gRPC sends the size first,
-so the values are read once for that, and again as the client takes them.
+response (`mvcc.response_body`). gRPC sends the size first, so beyond `READ_AHEAD_BYTES` such a read
+only locates the values, which are copied as the client takes them. Those that it cannot locate, it
+keeps up to `HELD_BYTES_MAX`, and beyond that reads twice.
 """
 
 from collections.abc import Generator, Iterable, Iterator, Sequence
@@ -32,6 +33,7 @@ from kvorum.mvcc.requests import (
     Selection,
     check_range_in,
     encoded_kvs,
+    encoded_kvs_size,
     matches,
     parse_all,
     range_bound,
@@ -46,7 +48,7 @@ from kvorum.mvcc.requests import (
 from kvorum.mvcc.response_body import Chunks, Rows
 from kvorum.mvcc.revision import PUT_ROW_BYTES, first_row
 from kvorum.mvcc.store import Store
-from kvorum.mvcc.work import INLINE_STEPS_MAX, INLINE_WORK_MAX, OPERATION_WORK
+from kvorum.mvcc.work import INLINE_STEPS_MAX, INLINE_WORK_MAX, OPERATION_WORK, value_work
 from kvorum.proto.rpc_pb2 import Compare, RangeRequest, RequestOp, TxnRequest
 
 Steps = Generator[int, None, Chunks]
@@ -60,8 +62,10 @@ STEP_RECORDS: Final = 1024
 """Keys that are filtered and sorted by the index per step."""
 STEP_BYTES: Final = 256 * 1024
 """Bytes of values read per step, exceeded by at most one value. They stay in the CPU cache."""
+READ_AHEAD_BYTES: Final = 4 * 1024 * 1024
+"""A response up to this size is whole when it is sent, and so delays no compaction."""
 HELD_BYTES_MAX: Final = 64 * 1024 * 1024
-"""What a streamed read keeps in memory. A page of 10,000 Pods fits, and is read only once."""
+"""What a streamed read keeps in memory."""
 RUN_BYTES: Final = 1024 * 1024
 RUN_KEYS: Final = 16 * STEP_KEYS
 """Keys, or bytes of them, that are sorted at once. Sorted runs are merged in steps."""
@@ -69,11 +73,11 @@ SORTED_KEY_BYTES: Final = 150
 """The memory of a key that waits to be sorted."""
 
 
-class _Room:
-    """The bytes that the ranges of one streamed read may still keep."""
+class _Kept:
+    """The bytes that the ranges of one streamed read have kept so far."""
 
     def __init__(self) -> None:
-        self.left_bytes = HELD_BYTES_MAX
+        self.size = 0
 
 
 def long_range(store: Store, request: RangeRequest, *, streamed: bool = False) -> Steps:
@@ -84,8 +88,8 @@ def long_range(store: Store, request: RangeRequest, *, streamed: bool = False) -
     """
     revision = request.revision if request.revision > 0 else store.revision
     store.check_readable(revision, store.revision)
-    room = _Room() if streamed else None
-    return _pinned(store, revision, begin_range(store, request, revision, room))
+    kept = _Kept() if streamed else None
+    return _pinned(store, revision, begin_range(store, request, revision, kept))
 
 
 def range_keys(store: Store, request: RangeRequest) -> int:
@@ -125,10 +129,10 @@ def txn_inline(store: Store, request: TxnRequest) -> bytes | None:
 
 def long_txn(store: Store, request: TxnRequest, *, streamed: bool = False) -> Steps:
     """Return the steps of a read-only transaction. See `long_range`."""
-    room = _Room() if streamed else None
+    kept = _Kept() if streamed else None
     # Start both branches now: a compaction may come before the compares are decided.
-    success = _begin_branch(store, request.success, room)
-    failure = _begin_branch(store, request.failure, room)
+    success = _begin_branch(store, request.success, kept)
+    failure = _begin_branch(store, request.failure, kept)
     steps = _txn_steps(store, request.compare, store.revision, success, failure)
     named = (operation.request_range.revision for operation in (*request.success, *request.failure))
     readable = (revision for revision in named if revision >= max(store.compact_revision, 1))
@@ -136,7 +140,7 @@ def long_txn(store: Store, request: TxnRequest, *, streamed: bool = False) -> St
 
 
 def _begin_branch(
-    store: Store, branch: Iterable[RequestOp], room: _Room | None
+    store: Store, branch: Iterable[RequestOp], kept: _Kept | None
 ) -> list[Steps] | type[WireError]:
     """Start a branch's ranges, or return the error to raise if the branch is taken."""
     ranges = []
@@ -147,7 +151,7 @@ def _begin_branch(
         except WireError as error:
             return type(error)  # an instance would be in a cycle with its traceback's frames
         revision = range_request.revision if range_request.revision > 0 else store.revision
-        ranges.append(begin_range(store, range_request, revision, room))
+        ranges.append(begin_range(store, range_request, revision, kept))
     return ranges
 
 
@@ -222,7 +226,7 @@ def begin_range(
     store: Store,
     request: RangeRequest,
     revision: int,
-    room: _Room | None = None,
+    kept: _Kept | None = None,
     *,
     as_older: bool = False,
 ) -> Steps:
@@ -232,7 +236,7 @@ def begin_range(
     """
     current = store.is_current(revision) and not as_older
     counting = begin_count(store, request.key, range_bound(request.range_end), revision)
-    return _range_steps(store, request, revision, counting, room, current=current)
+    return _range_steps(store, request, revision, counting, kept, current=current)
 
 
 def begin_count(
@@ -257,7 +261,7 @@ def _range_steps(
     request: RangeRequest,
     revision: int,
     counting: Generator[int, None, int],
-    room: _Room | None,
+    kept: _Kept | None,
     *,
     current: bool,
 ) -> Steps:
@@ -280,33 +284,58 @@ def _range_steps(
             choosing = _chosen(store, _by_values(store, rows, request, selected), selected)
         chosen, matching = yield from choosing
         rows = (chosen[at : at + STEP_KEYS] for at in range(0, len(chosen), STEP_KEYS))
-    chunks = yield from _encode(store, rows, room, keys_only=request.keys_only)
+    chunks = yield from _encode(store, rows, kept, keys_only=request.keys_only)
     chunks.parts.append(range_tail(count, more=0 < selected.limit < matching))
     return chunks
 
 
 def _encode(
-    store: Store, lists: Iterable[Sequence[bytes]], room: _Room | None, *, keys_only: bool
+    store: Store, lists: Iterable[Sequence[bytes]], kept: _Kept | None, *, keys_only: bool
 ) -> Steps:
     """Encode rows as the field `kvs`, a part in each step."""
     parts: list[bytes] = []
-    rows: dict[int, Rows] = {}
+    sources: dict[int, Rows] = {}
     keys = 0
-    for step_rows, values in scan_values(store, lists):
-        if not values:
-            yield 0
-            continue
-        keys += len(values)
-        fields = encoded_kvs(values, keys_only=keys_only)
-        part = b"".join(fields) if room is None or room.left_bytes > 0 else b""
-        row_keys = b""
-        if room is not None:
-            room.left_bytes -= len(part)
-            row_keys = b"".join(step_rows)
-            rows[len(parts)] = Rows(row_keys, len(part) or sum(map(len, fields)), keys_only)
-        parts.append(part)
-        yield len(part) + len(row_keys)
-    return Chunks(parts, keys, rows)
+    for listed in lists:
+        if not listed:
+            yield 0  # skipping deleted keys is a step too
+        left = listed
+        while left:
+            may_locate = kept is not None and kept.size >= READ_AHEAD_BYTES and not keys_only
+            part, rows = b"", _locate(store, left) if may_locate else None
+            if rows is None:
+                may_keep = kept is None or kept.size < HELD_BYTES_MAX
+                part, rows = _read(store, left, keys_only=keys_only, may_keep=may_keep)
+            if kept is not None:
+                kept.size += len(part)
+                sources[len(parts)] = rows
+            parts.append(part)
+            count = len(rows.row_keys) // PUT_ROW_BYTES
+            keys, left = keys + count, left[count:]
+            yield len(part) + (0 if kept is None else rows.held_bytes)
+    return Chunks(parts, keys, sources)
+
+
+def _locate(store: Store, row_keys: Sequence[bytes]) -> Rows | None:
+    """Locate the first rows, or return None if the first one has to be read."""
+    if store.is_damaged:  # an error in the middle of a response cannot name its cause
+        return None
+    places, sizes = store.backend.locator.locate(row_keys, STEP_BYTES)
+    if not sizes:
+        return None
+    store.work += value_work(len(sizes), 0)
+    return Rows(b"".join(row_keys[: len(sizes)]), encoded_kvs_size(sizes), False, places)
+
+
+def _read(
+    store: Store, row_keys: Sequence[bytes], *, keys_only: bool, may_keep: bool
+) -> tuple[bytes, Rows]:
+    """Read the first rows. Returns their part, which is empty unless it `may_keep` it."""
+    values = store.first_values(row_keys, STEP_BYTES)
+    fields = encoded_kvs(values, keys_only=keys_only)
+    part = b"".join(fields) if may_keep else b""
+    size = len(part) or sum(map(len, fields))
+    return part, Rows(b"".join(row_keys[: len(values)]), size, keys_only)
 
 
 def scan_rows(

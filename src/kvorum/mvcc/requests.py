@@ -285,6 +285,11 @@ def encoded_kvs(values: list[bytes], *, keys_only: bool) -> list[bytes]:
     return chunks
 
 
+def encoded_kvs_size(sizes: list[int]) -> int:
+    """Return the size of the field `kvs` with whole values of these sizes."""
+    return sum([size + len(_KVS[size]) for size in sizes])
+
+
 def parse_all(values: list[bytes]) -> RangeResponse:
     """Parse stored values into `kvs`. One message takes half the time of one for each.
 

@@ -14,6 +14,7 @@ from kvorum.mvcc.pins import Pin
 from kvorum.mvcc.requests import encoded_kvs
 from kvorum.mvcc.revision import PUT_ROW_BYTES
 from kvorum.mvcc.store import Store
+from kvorum.storage.bbolt.places import Places
 
 
 class Rows(NamedTuple):
@@ -23,6 +24,12 @@ class Rows(NamedTuple):
     """Concatenated."""
     encoded_bytes: int
     keys_only: bool
+    places: Places | None = None
+    """Where the values are, if the read has only located them."""
+
+    @property
+    def held_bytes(self) -> int:
+        return len(self.row_keys) + (len(self.places.packed) if self.places else 0)
 
 
 class Chunks(NamedTuple):
@@ -47,7 +54,7 @@ class ResponseBody:
 
     Attributes:
         size: its encoded size.
-        held_bytes: the memory of its parts and row keys.
+        held_bytes: the memory of its parts, row keys and places.
         droppable_bytes: what `drop_values` would free of that.
         is_whole: it has all of its parts.
     """
@@ -62,7 +69,7 @@ class ResponseBody:
         self.keys = chunks.keys
         self.size = len(head) + chunks.size
         kept_bytes = sum(map(len, self.parts))
-        self.held_bytes = kept_bytes + sum(len(rows.row_keys) for rows in self._rows.values())
+        self.held_bytes = kept_bytes + sum(rows.held_bytes for rows in self._rows.values())
         self.droppable_bytes = sum(len(self.parts[at]) for at in self._rows)
         self.part_bytes_max = max((rows.encoded_bytes for rows in self._rows.values()), default=0)
         self.is_whole = kept_bytes == self.size
@@ -109,8 +116,15 @@ class ResponseBody:
         while len(values) < len(row_keys):
             yield b""
             self._check_rows_stay()
+            if rows.places is not None and not values:
+                values = self._store.backend.locator.copy(row_keys, rows.places)
+                if values:
+                    continue
             values += self._store.first_values(row_keys[len(values) :], sys.maxsize)
-        yield b"".join(encoded_kvs(values, keys_only=rows.keys_only))
+        part = b"".join(encoded_kvs(values, keys_only=rows.keys_only))
+        if len(part) != rows.encoded_bytes:  # a damaged size, and then a leader's snapshot
+            raise StoppedError
+        yield part
 
     def _check_rows_stay(self) -> None:
         store = self._store

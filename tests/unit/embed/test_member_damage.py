@@ -13,6 +13,7 @@ from kvorum.client import Client, PrefixCache
 from kvorum.datadir.amend import bump_revision_to
 from kvorum.embed import Member
 from kvorum.errors import CorruptionError, DatabaseDamagedError, StatusError
+from kvorum.mvcc import long_reads, requests
 from kvorum.mvcc.revision import row_key
 from kvorum.proto.alarms import DATABASE_DAMAGED
 from kvorum.proto.rpc_pb2 import (
@@ -421,3 +422,20 @@ async def test_slow_disk_turns_reads_into_steps_with_the_same_result(tmp_path, m
         sink = Sink(member, key=b"k", range_end=b"l", start_revision=1)
         await async_wait_until(lambda: b"".join(sink.messages).count(b"balance") == len(KEYS))
         assert len(sink.messages) > len(KEYS) // 2
+
+
+@pytest.mark.pure
+async def test_list_that_meets_damage_while_it_is_sent_fails_and_the_next_names_it(
+    tmp_path, monkeypatch
+):
+    monkeypatch.setattr(long_reads, "READ_AHEAD_BYTES", 0)
+    monkeypatch.setattr(requests, "KEYS_AT_ONCE_MAX", 2)
+    async with filled(tmp_path) as (member, client):
+        everything = RangeRequest(key=b"k", range_end=b"m", serializable=True)
+        damage(member)
+        with await member.server.api.range(everything).start("client", streamed=True) as response:
+            assert not response.parts[1]
+            with pytest.raises(CorruptionError):
+                bytes(response)
+        with pytest.raises(DatabaseDamagedError):
+            await client.kv.get(b"k", range_end=b"m")

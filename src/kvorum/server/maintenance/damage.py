@@ -47,6 +47,7 @@ class Damage:
         """Take note of damage. Each place is logged once."""
         self.reports_count += 1
         self.found.set()
+        self._store.is_damaged = True
         if error.reason in self._logged or len(self._logged) >= LOGGED_MAX:
             return
         self._logged.add(error.reason)
@@ -72,3 +73,4 @@ class Damage:
             self._log.info("the database is no longer damaged")
         self._logged.clear()
         self.found.clear()
+        self._store.is_damaged = False

@@ -10,17 +10,17 @@ from kvorum.storage.bbolt.format import (
     LEAF,
     OVERFLOW_BYTES,
     ROW_BYTES,
-    crc32c,
     read_checksum,
     read_element,
     read_leaf_start,
 )
 from kvorum.storage.bbolt.nodes import NO_PAGE, Branch, Node, leaves_from
-from kvorum.storage.bbolt.pages import BadPage, Page, Pages, bad_row, checked_row
+from kvorum.storage.bbolt.pages import BadPage, Page, Pages, bad_row, checked_row, row_checksum
 from kvorum.storage.buckets import KEY, Bucket
 from kvorum.storage.damage import is_key_value
 
 _ROOT_KEYS: Final = [b""]
+_MISLED: Final = -1
 
 
 @final
@@ -36,9 +36,12 @@ class Cursor:
         "_low",
         "_next",
         "_pages",
+        "_place",
         "_root",
         "_start",
         "_table",
+        "_value_at",
+        "_value_size",
     )
 
     def __init__(self, pages: Pages, root: Node, bucket: Bucket) -> None:
@@ -52,6 +55,8 @@ class Cursor:
         """Where its checksums start; 0 if it has none."""
         self._next = 0
         """The place that a search tries first."""
+        self._place = self._value_at = self._value_size = 0
+        """The result of `_search`."""
 
     def find(self, key: bytes) -> bytes | None:
         """Return a key's value. It checks only the row that it returns.
@@ -60,35 +65,62 @@ class Cursor:
             CorruptionError: the row, or its absence, is not certain.
         """
         try:
-            if not self._low <= key < self._high:
-                self._enter_leaf_of(key)
-            data, start = self._pages.window, self._start
-            low, middle, high = 0, self._next, self._count
-            while low < high:
-                element = start + ELEMENT_BYTES * middle
-                _, pos, key_size, value_size = read_element(data, element)
-                value_at = element + pos + key_size
-                if value_at + value_size > self._end:
-                    return self._find_among_all(key)
-                found = data[value_at - key_size : value_at]
-                if found == key:
-                    value = data[value_at : value_at + value_size]
-                    self._next = middle + 1 if middle + 1 < self._count else 0
-                    if self._table:
-                        stored = read_checksum(data, self._table + CRC_BYTES * middle)[0]
-                        if stored == crc32c(crc32c(key_size, key), value):  # `row_checksum`
-                            return value
-                    elif self._bucket is not KEY or is_key_value(value):
-                        return value
-                    raise bad_row(self._leaf, (key, value))
-                if found < key:
-                    low = middle + 1
-                else:
-                    high = middle
-                middle = (low + high) >> 1
-            return None if self._is_gap_sound(key, low) else self._find_among_all(key)
+            if not self._search(key):
+                is_absent = self._place != _MISLED and self._is_gap_sound(key, self._place)
+                return None if is_absent else self._find_among_all(key)
+            value = self._pages.window[self._value_at : self._value_at + self._value_size]
+            if self._table:
+                if self._stored_checksum() == row_checksum(key, value):
+                    return value
+            elif self._bucket is not KEY or is_key_value(value):
+                return value
+            raise bad_row(self._leaf, (key, value))
         except BadPage as bad:
             raise self._pages.damaged(bad, self._bucket.name) from bad
+
+    def locate(self, key: bytes) -> tuple[int, int, int] | None:
+        """Return a value's offset in the file, its size and its checksum, without reading it.
+
+        Returns None if the row has no checksum or is not found. Then only `find` can tell why.
+        """
+        try:
+            if self._search(key) and self._table:
+                return self._value_at, self._value_size, self._stored_checksum()
+        except BadPage:
+            pass
+        return None
+
+    def _search(self, key: bytes) -> bool:
+        """Move to a key's row, and return whether it is there. Raises BadPage.
+
+        If it is not, `_place` is where it would be, or `_MISLED` by a damaged element.
+        """
+        if not self._low <= key < self._high:
+            self._enter_leaf_of(key)
+        data, start = self._pages.window, self._start
+        low, middle, high = 0, self._next, self._count
+        while low < high:
+            element = start + ELEMENT_BYTES * middle
+            _, pos, key_size, value_size = read_element(data, element)
+            value_at = element + pos + key_size
+            if value_at + value_size > self._end:
+                self._place = _MISLED
+                return False
+            found = data[value_at - key_size : value_at]
+            if found == key:
+                self._place, self._value_at, self._value_size = middle, value_at, value_size
+                self._next = middle + 1 if middle + 1 < self._count else 0
+                return True
+            if found < key:
+                low = middle + 1
+            else:
+                high = middle
+            middle = (low + high) >> 1
+        self._place = low
+        return False
+
+    def _stored_checksum(self) -> int:
+        return read_checksum(self._pages.window, self._table + CRC_BYTES * self._place)[0]
 
     def _enter_leaf_of(self, key: bytes) -> None:
         self._high = b""  # so that no search uses a leaf whose header is damaged

@@ -148,6 +148,14 @@ def leaves_from(pages: Pages, root: Node, start: bytes) -> Iterator[tuple[int, P
             yield node, read_leaf(pages, node, low, high)
 
 
+def last_leaf_low(node: Node) -> bytes:
+    """Return the lower bound of a tree's last leaf."""
+    low = b""
+    while isinstance(node, Branch):
+        low, node = node.keys[-1], node.children[-1]
+    return low
+
+
 def last_key(pages: Pages, node: Node, low: bytes = b"", high: bytes | None = None) -> bytes:
     """Return the highest key, or b"" if there is none. Raises BadPage."""
     if isinstance(node, Branch):

@@ -50,12 +50,17 @@ async def compact(server):
 
 
 @pytest.mark.slow
-async def test_response_is_unchanged_by_writes_and_compactions(tmp_path: Path):
+@pytest.mark.parametrize("read_ahead_bytes", [0, 2 * HELD_BYTES], ids=["located", "read twice"])
+async def test_response_is_unchanged_by_writes_and_compactions(
+    tmp_path: Path, monkeypatch, read_ahead_bytes
+):
+    monkeypatch.setattr(long_reads, "READ_AHEAD_BYTES", read_ahead_bytes)
     async with running(tmp_path, compaction_sleep_interval_s=0.0001) as server:
         store = server.state.store
         for seed in seeds(10):
             rng = random.Random(seed)
             await fill(server)
+            store.backend.commit()
             read = read_all(
                 server,
                 limit=rng.choice((0, 70, 1000)),
@@ -77,6 +82,7 @@ async def test_response_is_unchanged_by_writes_and_compactions(tmp_path: Path):
                     await ask(server.api.delete_range, delete)
                 if rng.random() < 0.2:
                     await compact(server)
+                    store.backend.commit()
             assert (b"".join(received), len(response)) == (expected, len(expected))
             response.release()
             await async_wait_until(lambda: not (store.compactions or server.reads.long.held_bytes))

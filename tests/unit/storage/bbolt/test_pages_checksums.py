@@ -4,12 +4,24 @@ from collections import Counter, defaultdict
 from contextlib import closing, suppress
 from itertools import chain, product
 from random import Random
+from unittest.mock import ANY
 
 import pytest
 
 from kvorum.errors import CorruptionError
 from kvorum.storage.batch import Batch
-from kvorum.storage.bbolt import BoltFile, check, cursor, engine, pages, scrub, transaction, tree
+from kvorum.storage.bbolt import (
+    BoltFile,
+    check,
+    cursor,
+    engine,
+    packed_rows,
+    pages,
+    places,
+    scrub,
+    transaction,
+    tree,
+)
 from kvorum.storage.bbolt.engine import Engine
 from kvorum.storage.buckets import BUCKETS, KEY, LEASE
 from kvorum.storage.bulk import copy_database
@@ -54,6 +66,13 @@ def get_each(live, bucket, rows):
                 expect(value, rows.get(key))
 
 
+def copy_each(live, rows):
+    for key in rows:
+        noted, sizes = live.locator.locate([key], 1)
+        if sizes and (values := live.locator.copy([key], noted)):
+            expect((values, sizes), ([rows[key]], [len(rows[key])]))
+
+
 def scan_each(live, bucket, rows):
     for key in rows:
         with suppress(CorruptionError):
@@ -76,6 +95,7 @@ def read_live(live, bucket, contents):
     rows = contents.get(bucket.name, {})
     get_each(live, bucket, rows)
     scan_each(live, bucket, rows)
+    copy_each(live, contents[KEY.name])
     errors = scrub_errors(live)
     try:
         expect(contents_of(live), contents)
@@ -120,11 +140,11 @@ def run_trials(seed, directory):
     for place in places_of(path):
         by_kind[place.bucket, place.kind].append(place)
     assert len(by_kind) == 1 + 3 * len(BUCKETS)
-    for ((name, _), places), damage in product(by_kind.items(), DAMAGES.values()):
+    for ((name, _), alike), damage in product(by_kind.items(), DAMAGES.values()):
         bucket = next((one for one in BUCKETS if one.name == name), KEY)
         path.write_bytes(sound)
         with closing(Engine.open(path, fsync=False)) as live:
-            damage(path, random.choice(places), random)
+            damage(path, random.choice(alike), random)
             damaged = path.read_bytes()
             read_offline(path, bucket, contents)
             outcomes["running", read_live(live, bucket, contents)] += 1
@@ -147,11 +167,13 @@ def _unchecked(page_id, page, element_flag, _=b""):
 
 
 MUTATIONS = {
-    "get": [(cursor, "crc32c", lambda *_: 0), (cursor, "read_checksum", lambda *_: (0,))],
+    "get": [(cursor, "row_checksum", lambda *_: 0), (cursor, "read_checksum", lambda *_: (0,))],
+    "places": [(places, "row_checksum", lambda *_: ANY)],
     "scan": [(engine, "damaged_places", lambda *_: [])],
     "scrub": [(scrub, "damaged_places", lambda *_: [])],
     "commit": [(transaction, "has_checksums", lambda _: False), (transaction, "_WRONG", 0)],
     "offline reader": [(tree, "leaf_rows", _unchecked)],
+    "copy": [(packed_rows, "leaf_rows", _unchecked)],
     "check": [(check, "leaf_rows", _unchecked)],
 }
 
