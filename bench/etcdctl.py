@@ -27,6 +27,9 @@ LINES = {
     "get -w json": "get key -w json",
     "put": "put key value",
     "endpoint health": "endpoint health",
+    "endpoint status": "endpoint status",
+    "member list -w table": "member list -w table",
+    "alarm list": "alarm list",
 }
 
 

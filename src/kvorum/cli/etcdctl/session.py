@@ -6,8 +6,10 @@ import os
 from collections.abc import Awaitable, Callable
 from contextvars import ContextVar
 from dataclasses import dataclass
+from typing import Any, cast
 
 from kvorum.cli.etcdctl.display import Display, display_of
+from kvorum.cli.etcdctl.steps import HEX_FORMS, Call, Steps, learn_version
 from kvorum.cli.shared.cobra import Context
 from kvorum.cli.shared.connection import (
     new_client,
@@ -20,16 +22,16 @@ from kvorum.cli.shared.output_version import V3_6, is_since
 from kvorum.cli.shared.settings import Settings, load_settings
 from kvorum.cli.shared.stdio import write_error
 from kvorum.client import Client, Failure, describe
+from kvorum.client.calls import methods
+from kvorum.client.calls.endpoint import parse_endpoint
+from kvorum.client.calls.transport import FirstAttempt
 from kvorum.errors import NoLeaderError, WireError
 from kvorum.garbage import collecting_garbage
-from kvorum.version import ETCD_VERSION
 lazy from kvorum.cli.etcdctl.connection_errors import describe_attempt
 
 Body = Callable[["Session"], Awaitable[None]]
 """The part of a command that runs with a client."""
 
-HEX_FORMS = ("fields", "json")
-"""Output formats in which the effect of --hex changed in 3.6."""
 _IS_QUIET = ContextVar("is_quiet", default=False)
 """Set during a call that stock would not make, so that its failure is not logged."""
 
@@ -50,21 +52,34 @@ class Session:
         """The value of `--command-timeout`."""
         return self.settings.command_timeout_s
 
-    async def learn_version(self, *forms: str, endpoint: str | None = None) -> None:
-        """Ask for the member's version, once, if the output has one of these formats.
-
-        For responses that carry no version; see `kvorum.cli.shared.output_version`.
-        """
-        if self.display.name not in forms or self.display.version:
-            return
-        quiet = _IS_QUIET.set(True)
+    async def follow[T](self, steps: Steps[T], pending: Call | None = None) -> T:
+        """Make the calls of `steps`, from the one that it has already yielded, if any."""
         try:
-            status = await self.client.maintenance.status(endpoint, timeout_s=self.timeout_s)
-            self.display.version = status.version
-        except WireError:
-            self.display.version = ETCD_VERSION  # only the form of the output depends on it
-        finally:
-            _IS_QUIET.reset(quiet)
+            call = pending or next(steps)
+            while True:
+                try:
+                    response = await self._make(call)
+                except WireError as error:
+                    call = steps.throw(error)
+                else:
+                    call = steps.send(response)
+        except StopIteration as end:
+            return cast("T", end.value)
+
+    async def learn_version(self, *forms: str) -> None:
+        """Ask for the member's version, once, if the output has one of these formats."""
+        await self.follow(learn_version(self.display, *forms))
+
+    async def _make(self, call: Call) -> Any:
+        method, failure = getattr(methods, call.rpc.name), call.failure
+        with _IS_QUIET.set(call.is_quiet):
+            return await self.client.transport.unary(
+                method,
+                method.request(**call.fields),
+                timeout_s=max(0.0, self.timeout_s - call.spent_s),
+                endpoint=call.endpoint,
+                first=failure and FirstAttempt(parse_endpoint(failure[0]), failure[1]),
+            )
 
 
 def run(
@@ -151,26 +166,3 @@ def make_client(
 
     client = new_client(settings, endpoints, on_failure=log_failure)
     return client
-
-
-async def endpoints_of(call: Context, session: Session) -> tuple[str, ...]:
-    """Return all members' client URLs with --cluster, otherwise --endpoints."""
-    if call.get_bool("cluster"):
-        return await cluster_endpoints(session.client, session.timeout_s)
-    return session.settings.endpoints
-
-
-async def cluster_endpoints(client: Client, timeout_s: float) -> tuple[str, ...]:
-    """Return the client URLs of all members.
-
-    Raises:
-        CommandError: The member list could not be fetched.
-    """
-    try:
-        response = await client.cluster.member_list(timeout_s=timeout_s)
-    except WireError as error:
-        raise CommandError(
-            Exit.ERROR,
-            f"failed to fetch endpoints from etcd cluster member list: {describe(error)}",
-        ) from error
-    return tuple(url for member in response.members for url in member.clientURLs)

@@ -1,7 +1,8 @@
-"""Runs the commonest commands without asyncio and protobuf, whose imports dominate a run.
+"""Runs the commands that make a few unary calls without asyncio, whose import dominates a run.
 
-The first attempt is made on a blocking connection. The client library gets every setting that this
-module does not cover, and continues after a failed attempt as if it had made it.
+Each call's first attempt is made on a blocking connection. The client library gets every setting
+that this module does not cover. After a failed attempt it continues as if it had made that itself,
+and makes the command's remaining calls.
 """
 
 import _socket as socket  # see `blocking`
@@ -10,131 +11,171 @@ import os
 import re
 from collections.abc import Callable, Mapping
 from time import monotonic, perf_counter_ns
+lazy import ssl
 lazy from typing import Any
 
-from kvorum.cli.etcdctl.plain import EndpointHealth, PlainDisplay
-from kvorum.cli.etcdctl.wire import ALARM_GET, MEMBER_LIST, RANGE, Rpc
+from kvorum.cli.etcdctl.display import Display, EndpointHealth, display_of
+from kvorum.cli.etcdctl.steps import HEX_FORMS, Call, Steps, learn_version
+from kvorum.cli.etcdctl.wire import ALARM_GET, RANGE, Rpc
 from kvorum.cli.shared.settings import Settings, TlsPaths, asks_for_tls
 from kvorum.client.calls.blocking import BlockingConnection, optional_step_timeout_s
 from kvorum.client.calls.call_state import SilenceError
 from kvorum.client.calls.limits import READ_ATTEMPT_S, RECEIVE_BYTES_MAX, SEND_BYTES_MAX
 from kvorum.errors import ConfigError, WireError
 from kvorum.golang.text import format_duration
-lazy from kvorum.cli.etcdctl.display import Display
-lazy from kvorum.cli.etcdctl.session import Session, run_with
-lazy from kvorum.client.calls import methods, tls_context
-lazy from kvorum.client.calls.endpoint import parse_endpoint
-lazy from kvorum.client.calls.transport import FirstAttempt
-
-type Show = Callable[[Display | PlainDisplay, Any], None]
+lazy from kvorum.cli.etcdctl.session import run_with
+lazy from kvorum.client.calls import tls_context
 
 _ADDRESS = r"(?:(https?)://)?(([0-9A-Za-z.-]+):([0-9]{1,5}))"
 _PORT_MAX = 65_535
 
 
-def run_unary(settings: Settings, rpc: Rpc, fields: Mapping[str, int | bytes], show: Show) -> None:
+def run_unary(
+    settings: Settings,
+    rpc: Rpc,
+    fields: Mapping[str, int | bytes],
+    show: Callable[[Display, Any], None],
+) -> None:
     """Make one call, and pass the printer and the response to `show`.
 
     Raises:
         CommandError
     """
-    request, endpoints = rpc.encode(fields), settings.endpoints
-    connection = None
-    if endpoints and len(request) <= SEND_BYTES_MAX:
-        connection = _dial(settings, endpoints[os.urandom(1)[0] % len(endpoints)])
-    if connection is None:
-        _run_with_library(settings, rpc, fields, show, None)
-        return
-    timeout_s, started_s = settings.command_timeout_s, monotonic()
-    patience_s = READ_ATTEMPT_S if rpc.is_read and len(endpoints) > 1 else None
-    asks = (("hasleader", "true"),) if not rpc.is_read and len(endpoints) > 1 else ()
-    try:
-        try:
-            response = rpc.decode(connection.call(rpc.path, request, asks, timeout_s, patience_s))
-        except (WireError, SilenceError) as error:
-            failure = connection.endpoint, error
-        else:
-            show(PlainDisplay(is_hex=settings.hex), response)
-            return
-        rest = settings.replace(command_timeout_s=max(0.0, timeout_s - (monotonic() - started_s)))
-        _run_with_library(rest, rpc, fields, show, failure)
-    finally:
-        connection.close()
+
+    def steps(_: Settings, display: Display) -> Steps[None]:
+        show(display, (yield Call(rpc, fields)))
+
+    run_steps(settings, steps)
 
 
-def _run_with_library(
-    settings: Settings,
-    rpc: Rpc,
-    fields: Mapping[str, int | bytes],
-    show: Show,
-    failure: tuple[str, WireError | SilenceError] | None,
-) -> None:
-    method = getattr(methods, rpc.name)
-    first = failure and FirstAttempt(parse_endpoint(failure[0]), failure[1])
+def run_steps(settings: Settings, command: Callable[[Settings, Display], Steps[None]]) -> None:
+    """Make a command's calls. It is given the settings with the discovered endpoints, if any.
 
-    async def body(session: Session) -> None:
-        response = await session.client.transport.unary(
-            method, method.request(**fields), timeout_s=session.timeout_s, first=first
+    Raises:
+        CommandError
+    """
+    if _needs_library(settings):
+        run_with(
+            settings, lambda session: session.follow(command(session.settings, session.display))
         )
-        if rpc is MEMBER_LIST:  # no other has a table
-            await session.learn_version("table")
-        show(session.display, response)
-
-    run_with(settings, body)
+        return
+    steps = command(settings, display_of(settings))
+    with _Connections(settings) as connections:  # a silent one may still respond to the library
+        if (pending := connections.follow(steps, settings.command_timeout_s)) is not None:
+            run_with(settings, lambda session: session.follow(steps, pending))
 
 
 def show_if_healthy(settings: Settings, key: bytes) -> bool:
     """Print the endpoints' health if all prove healthy at once, and return whether they did."""
+    if _needs_library(settings):
+        return False
+    display = display_of(settings)
     healths = []
-    limit_s = optional_step_timeout_s(settings.command_timeout_s)
-    for endpoint in settings.endpoints:
-        start_ns = perf_counter_ns()
-        if (connection := _dial(settings, endpoint)) is None:
-            return False
-        try:
-            RANGE.decode(connection.call(RANGE.path, RANGE.encode({"key": key}), (), limit_s))
+
+    def steps() -> Steps[None]:
+        for endpoint in settings.endpoints:
+            start_ns = perf_counter_ns()
+            yield Call(RANGE, {"key": key}, endpoint=endpoint)
             took = format_duration(perf_counter_ns() - start_ns)
-            if not connection.can_call():
-                return False
-            if ALARM_GET.decode(connection.call(ALARM_GET.path, b"", (), limit_s)).alarms:
-                return False
-        except WireError:
-            return False
-        finally:
+            if (yield Call(ALARM_GET, endpoint=endpoint)).alarms:
+                return
+            yield from learn_version(display, "table", endpoint=endpoint)
+            healths.append(EndpointHealth(endpoint=endpoint, healthy=True, took=took))
+
+    # No response is printed, and loading the message classes would count as the member's time.
+    with _Connections(settings.replace(write_out="simple")) as connections:
+        connections.follow(steps(), optional_step_timeout_s(settings.command_timeout_s))
+    if len(healths) < len(settings.endpoints):
+        return False
+    display.endpoint_health(healths)
+    return True
+
+
+class _Connections:
+    """A command's blocking connections, one for each endpoint that it calls."""
+
+    def __init__(self, settings: Settings) -> None:
+        self._settings = settings
+        self._any_endpoint = settings.endpoints[os.urandom(1)[0] % len(settings.endpoints)]
+        self._connections: dict[str, BlockingConnection] = {}
+        self._context: ssl.SSLContext | None = None
+
+    def __enter__(self) -> _Connections:
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        for connection in self._connections.values():
             connection.close()
-        healths.append(EndpointHealth(endpoint=endpoint, healthy=True, took=took))
-    PlainDisplay(is_hex=False).endpoint_health(healths)
-    return bool(healths)
 
-
-def _dial(settings: Settings, endpoint: str) -> BlockingConnection | None:
-    """Return a connection, or None if the client library has to dial."""
-    parts = re.fullmatch(_ADDRESS, endpoint)
-    if parts is None or int(parts[4]) > _PORT_MAX or _needs_library(settings):
-        return None
-    scheme, authority, host, port = parts.groups()
-    context = None
-    try:
-        if asks_for_tls(settings):
-            files, verify = TlsPaths(settings), not settings.insecure_skip_tls_verify
-            roots, pair = tls_context.read_files(files, verify=verify)
-            context = tls_context.new_context(files, roots, pair, "h2")
-            if scheme == "http":  # invalid files are an error even so
-                context = None
-        elif scheme == "https":
+    def follow(self, steps: Steps[None], timeout_s: float) -> Call | None:
+        """Make the calls of `steps`, and return the first that gets no response, if any."""
+        try:
+            call = next(steps)
+            while (response := self._attempt(call, timeout_s)) is not None:
+                call = steps.send(response)
+        except StopIteration:
             return None
-    except OSError, ConfigError:
+        return call
+
+    def _attempt(self, call: Call, timeout_s: float) -> Any:
+        """Return the response, or None. A call that was sent then records its failure."""
+        rpc, settings = call.rpc, self._settings
+        request = rpc.encode(call.fields)
+        if len(request) > SEND_BYTES_MAX:
+            return None
+        connection = self._connect(self._any_endpoint if call.endpoint is None else call.endpoint)
+        if connection is None:
+            return None
+        has_others = call.endpoint is None and len(settings.endpoints) > 1
+        patience_s = READ_ATTEMPT_S if has_others and rpc.is_read else None
+        needs_leader = not rpc.is_read or (rpc is RANGE and not call.fields.get("serializable"))
+        asks = (("hasleader", "true"),) if has_others and needs_leader else ()
+        started_s = monotonic()
+        try:
+            response = connection.call(rpc.path, request, asks, timeout_s, patience_s)
+            return rpc.decode(response, settings.write_out)
+        except (WireError, SilenceError) as error:
+            call.failure, call.spent_s = (connection.endpoint, error), monotonic() - started_s
+            return None
+
+    def _connect(self, endpoint: str) -> BlockingConnection | None:
+        """Return a connection, or None if the client library has to dial."""
+        if (connection := self._connections.get(endpoint)) is not None:
+            return connection if connection.can_call() else None
+        if (connection := self._dial(endpoint)) is not None:
+            self._connections[endpoint] = connection
+        return connection
+
+    def _dial(self, endpoint: str) -> BlockingConnection | None:
+        settings, parts = self._settings, re.fullmatch(_ADDRESS, endpoint)
+        if parts is None or int(parts[4]) > _PORT_MAX:
+            return None
+        scheme, authority, host, port = parts.groups()
+        try:
+            self._context = self._context or _tls_context(settings)
+        except OSError, ConfigError:  # invalid files are an error even for http://
+            return None
+        if scheme == "https" and self._context is None:
+            return None
+        context = None if scheme == "http" else self._context
+        keepalive_s = settings.keepalive_time_s, settings.keepalive_timeout_s
+        end_s = monotonic() + optional_step_timeout_s(
+            min(settings.command_timeout_s, settings.dial_timeout_s)
+        )
+        for family, *_, address in _look_up(host, int(port), end_s):
+            connection = BlockingConnection(endpoint, authority, RECEIVE_BYTES_MAX, keepalive_s)
+            left_s = end_s - monotonic()
+            if left_s > 0 and connection.dial(family, address, context, host.rstrip("."), left_s):
+                return connection
         return None
-    keepalive_s = settings.keepalive_time_s, settings.keepalive_timeout_s
-    end_s = monotonic() + optional_step_timeout_s(
-        min(settings.command_timeout_s, settings.dial_timeout_s)
-    )
-    for family, *_, address in _look_up(host, int(port), end_s):
-        connection = BlockingConnection(endpoint, authority, RECEIVE_BYTES_MAX, keepalive_s)
-        left_s = end_s - monotonic()
-        if left_s > 0 and connection.dial(family, address, context, host.rstrip("."), left_s):
-            return connection
-    return None
+
+
+def _tls_context(settings: Settings) -> ssl.SSLContext | None:
+    if not asks_for_tls(settings):
+        return None
+    files = TlsPaths(settings)
+    roots, pair = tls_context.read_files(files, verify=not settings.insecure_skip_tls_verify)
+    return tls_context.new_context(files, roots, pair, "h2")
 
 
 def _look_up(host: str, port: int, end_s: float) -> list[Any]:
@@ -165,7 +206,8 @@ def _look_up(host: str, port: int, end_s: float) -> list[Any]:
 
 def _needs_library(settings: Settings) -> bool:
     return bool(
-        settings.write_out != "simple"
+        not settings.endpoints
+        or (settings.hex and settings.write_out in HEX_FORMS)
         or settings.user
         or settings.auth_jwt_token
         or settings.discovery_srv

@@ -8,13 +8,15 @@ Source: kvorum/proto/rpc.proto, kv.proto; the protobuf encoding specification.
 from collections.abc import Mapping
 lazy from typing import Any
 
-lazy from kvorum.client.calls import methods, stream
+lazy from kvorum.client.calls import methods
 
+BY_HAND_FORMS = ("simple", "table")
+"""The other output formats print whole messages, and so need their classes."""
 BY_HAND_BYTES_MAX = 32 * 1024
 """Above this size, importing and using the message classes is faster."""
 
 type Schema = Mapping[int, tuple[str, Any]]
-"""The name and type of each field that is printed. A list marks a repeated field."""
+"""The name and type of each field that `BY_HAND_FORMS` print. A list marks a repeated field."""
 
 _KV: Schema = {1: ("key", bytes), 5: ("value", bytes)}
 _MEMBER: Schema = {
@@ -63,18 +65,18 @@ class Rpc:
                     parts += [_varint(number << 3), _varint(value)]
         return b"".join(parts)
 
-    def decode(self, data: bytes) -> Any:
-        """Decode a response. Protobuf gets those that are large or unusual.
+    def decode(self, data: bytes, form: str = "simple") -> Any:
+        """Decode a response for an output format. Protobuf gets those that are large or unusual.
 
         Raises:
             StatusError: It is malformed.
         """
-        if len(data) <= BY_HAND_BYTES_MAX:
+        if form in BY_HAND_FORMS and len(data) <= BY_HAND_BYTES_MAX:
             try:
                 return _Message(self.response, data)
             except ValueError, IndexError:
                 pass
-        return stream.decode(getattr(methods, self.name), data)
+        return methods.decode(getattr(methods, self.name), data)
 
 
 RANGE = Rpc(
@@ -99,16 +101,45 @@ DELETE_RANGE = Rpc(
     is_read=False,
 )
 MEMBER_LIST = Rpc("MEMBER_LIST", "Cluster/MemberList", "linearizable", {2: ("members", [_MEMBER])})
-ALARM_GET = Rpc("ALARM_GET", "Maintenance/Alarm", "", {2: ("alarms", [{}])})
+ALARM_GET = Rpc(
+    "ALARM_GET",
+    "Maintenance/Alarm",
+    "",
+    {2: ("alarms", [{1: ("memberID", int), 2: ("alarm", _int64)}])},
+)
+HASH_KV = Rpc(
+    "HASH_KV", "Maintenance/HashKV", "revision", {2: ("hash", int), 4: ("hash_revision", _int64)}
+)
+STATUS = Rpc(
+    "STATUS",
+    "Maintenance/Status",
+    "",
+    {
+        1: ("header", {2: ("member_id", int)}),
+        2: ("version", str),
+        3: ("dbSize", _int64),
+        4: ("leader", int),
+        5: ("raftIndex", int),
+        6: ("raftTerm", int),
+        7: ("raftAppliedIndex", int),
+        8: ("errors", [str]),
+        9: ("dbSizeInUse", _int64),
+        10: ("isLearner", int),
+        11: ("storageVersion", str),
+        12: ("dbSizeQuota", _int64),
+        13: ("downgradeInfo", {1: ("enabled", int), 2: ("targetVersion", str)}),
+    },
+)
 
 
 class _Message:
-    """Has a message's attributes. An absent submessage is None."""
+    """Has a message's attributes. An absent submessage is empty, as in protobuf."""
 
     def __init__(self, schema: Schema, data: bytes) -> None:
         fields: dict[str, Any] = vars(self)
         for name, kind in schema.values():
-            fields[name] = [] if isinstance(kind, list) else kind() if callable(kind) else None
+            fields[name] = _default(kind)
+        self._present: set[str] = set()
         at = 0
         value: int | bytes
         while at < len(data):
@@ -121,13 +152,20 @@ class _Message:
                 raise ValueError("a truncated field, or one of fixed size")
             if tag >> 3 in schema:
                 name, kind = schema[tag >> 3]
+                self._present.add(name)
                 if isinstance(kind, list):
                     fields[name].append(_convert(kind[0], value))
                 else:
                     fields[name] = _convert(kind, value)
 
     def HasField(self, name: str) -> bool:
-        return getattr(self, name) is not None
+        return name in self._present
+
+
+def _default(kind: Any) -> object:
+    if isinstance(kind, list):
+        return []
+    return kind() if callable(kind) else _Message(kind, b"")
 
 
 def _convert(kind: Any, value: int | bytes) -> object:

@@ -21,9 +21,8 @@ from kvorum.client.calls.blocking import BlockingConnection
 from kvorum.client.calls.call_state import SilenceError
 from kvorum.client.calls.connection import Connection
 from kvorum.client.calls.endpoint import Endpoint
-from kvorum.client.calls.methods import Method
+from kvorum.client.calls.methods import Method, decode
 from kvorum.client.calls.retry import Deadline
-from kvorum.client.calls.stream import decode
 from kvorum.client.calls.token import REQUIRE_LEADER
 from kvorum.client.calls.transport import FirstAttempt, Transport
 from kvorum.errors import WireError

@@ -8,8 +8,9 @@ Source: docs/facts/client.md, "Methods".
 
 from typing import Any
 
-from google.protobuf.message import Message
+from google.protobuf.message import DecodeError, Message
 
+from kvorum.errors import Code, StatusError
 from kvorum.proto import insight_pb2 as insight
 from kvorum.proto import rpc_pb2 as rpc
 
@@ -184,3 +185,18 @@ def needs_leader(method: Method[Any, Any], request: Any) -> bool:
     if method.is_read:
         return method is AUTHENTICATE or method is LEASE_TIME_TO_LIVE
     return method.path.startswith(_REPLICATED)
+
+
+def decode[RequestT: Message, ResponseT: Message](
+    method: Method[RequestT, ResponseT], message: bytes
+) -> ResponseT:
+    """Parse a response.
+
+    Raises:
+        StatusError: It is malformed. The text is grpc-go's.
+    """
+    try:
+        return method.response.FromString(message)
+    except DecodeError as error:
+        text = f"grpc: failed to unmarshal the received message: {error}"
+        raise StatusError(Code.INTERNAL, text) from None

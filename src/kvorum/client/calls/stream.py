@@ -2,11 +2,11 @@
 
 import asyncio
 
-from google.protobuf.message import DecodeError, Message
+from google.protobuf.message import Message
 
-from kvorum.client.calls.methods import Method
+from kvorum.client.calls.methods import Method, decode
 from kvorum.client.errors import ConnectionLostError, DeadlineExceededError
-from kvorum.errors import Code, StatusError, WireError
+from kvorum.errors import WireError
 lazy from kvorum.client.calls.endpoint import Endpoint
 lazy from kvorum.client.calls.grpc_call import GrpcCall
 lazy from kvorum.client.calls.token import Metadata, TokenSource
@@ -91,18 +91,3 @@ class Stream[RequestT: Message, ResponseT: Message]:
         """Cancel the RPC."""
         self.on_overdue()
         self._call.cancel()
-
-
-def decode[RequestT: Message, ResponseT: Message](
-    method: Method[RequestT, ResponseT], message: bytes
-) -> ResponseT:
-    """Parse a response.
-
-    Raises:
-        StatusError: It is malformed. The text is grpc-go's.
-    """
-    try:
-        return method.response.FromString(message)
-    except DecodeError as error:
-        text = f"grpc: failed to unmarshal the received message: {error}"
-        raise StatusError(Code.INTERNAL, text) from None

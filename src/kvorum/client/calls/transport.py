@@ -24,10 +24,11 @@ from kvorum.client.calls.methods import (
     RANGE,
     STATUS,
     Method,
+    decode,
     needs_leader,
 )
 from kvorum.client.calls.retry import Backoff, Deadline, Retry
-from kvorum.client.calls.stream import Stream, decode
+from kvorum.client.calls.stream import Stream
 from kvorum.client.calls.tls import TlsOptions
 from kvorum.client.calls.token import REQUIRE_LEADER, Metadata, TokenSource
 from kvorum.client.errors import (

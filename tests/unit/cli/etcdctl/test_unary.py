@@ -144,12 +144,47 @@ def test_unanswered_lookup_delays_neither_the_command_nor_its_exit(server: Serve
     assert "asyncio" in imported_by("etcdctl", *LONG_TIMEOUTS, *words, prelude=silent_once)
 
 
-@pytest.mark.parametrize("line", ["get a", "put z 1", "del z", "member list", "endpoint health"])
+@pytest.mark.parametrize(
+    "line", ["get a", "put z 1", "del z", "member list", "endpoint health", "alarm list"]
+)
 def test_successful_call_needs_no_slow_import(server: Server, line: str) -> None:
     slow = {"asyncio", "dataclasses", "google", "json", "logging", "ssl", "urllib"}
     slow |= {"contextlib", "csv", "selectors", "socket", "typing"}
     words = f"--endpoints={server.target}", *line.split()
     assert not imported_by("etcdctl", *LONG_TIMEOUTS, *words, prelude=NO_FALLBACK) & slow
+
+
+@pytest.mark.parametrize(
+    ("line", "prints_messages"),
+    [
+        ("get a -w json", True),
+        ("get a -w fields", True),
+        ("get a -w protobuf", True),
+        ("get big", True),
+        ("member list -w table", False),
+        ("endpoint status --cluster -w table", False),
+        ("endpoint hashkv -w table", False),
+        ("endpoint health -w table", False),
+    ],
+)
+def test_few_successful_calls_need_no_event_loop(
+    server: Server, line: str, prints_messages: bool
+) -> None:
+    words = f"--endpoints={server.target}", *line.split()
+    imported = imported_by("etcdctl", *LONG_TIMEOUTS, *words, prelude=NO_FALLBACK)
+    assert not imported & {"asyncio", "dataclasses", "logging", "ssl"}
+    assert ("google" in imported) == prints_messages
+
+
+@pytest.mark.parametrize("first", [HALF, b""], ids=["failed attempt", "failed dial"])
+def test_library_continues_a_command_from_the_call_that_failed(
+    server: Server, first: bytes
+) -> None:
+    with spoiled(server, answering(first)) as (address, seen):
+        endpoints = [server.target, address, server.target]
+        lines = output_of(f"--endpoints={','.join(endpoints)}", "endpoint", "status").splitlines()
+        assert [line.split(", ")[0] for line in lines] == endpoints
+        assert len(seen) == 2
 
 
 def test_call_with_certificates_needs_no_slow_import(tmp_path: Path) -> None:
@@ -226,7 +261,7 @@ def printed(message: Any, schema: wire.Schema) -> list[object]:
     for name, kind in schema.values():
         value = getattr(message, name)
         if isinstance(kind, dict):
-            values.append(message.HasField(name) and printed(value, kind))
+            values.append((message.HasField(name), printed(value, kind)))
         elif isinstance(kind, list):
             values.append([one if kind == [str] else printed(one, kind[0]) for one in value])
         else:
@@ -236,7 +271,7 @@ def printed(message: Any, schema: wire.Schema) -> list[object]:
 
 @pytest.mark.parametrize(
     "rpc",
-    [wire.RANGE, wire.PUT, wire.DELETE_RANGE, wire.MEMBER_LIST, wire.ALARM_GET],
+    [rpc for rpc in vars(wire).values() if isinstance(rpc, wire.Rpc)],
     ids=lambda rpc: rpc.name,
 )
 def test_hand_written_codec_matches_protobuf(rpc: wire.Rpc) -> None:

@@ -19,7 +19,8 @@ finally:
 
 def imported_by(program: str, *words: str, prelude: str = "") -> set[str]:
     """The modules that a command which succeeds has imported when it ends."""
-    done = run_python("-c", CODE.replace("PROGRAM", program).replace("PRELUDE", prelude), *words)
+    code = CODE.replace("PROGRAM", program).replace("PRELUDE", prelude)
+    done = run_python("-c", code, *words, errors="replace")  # the output may be binary
     assert done.returncode == 0, done.stderr
     return set(done.stderr.split())
 

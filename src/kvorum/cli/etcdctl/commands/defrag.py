@@ -2,7 +2,8 @@
 
 lazy from pathlib import Path
 
-from kvorum.cli.etcdctl.session import Session, endpoints_of, run
+from kvorum.cli.etcdctl.session import Session, run
+from kvorum.cli.etcdctl.steps import endpoints_of
 from kvorum.cli.shared.cobra import Context, command, flag
 from kvorum.cli.shared.exits import CommandError, Exit
 from kvorum.cli.shared.pflag import BOOL, STRING
@@ -27,7 +28,7 @@ def defrag(call: Context) -> None:
 
     async def body(session: Session) -> None:
         failed = False
-        for endpoint in await endpoints_of(call, session):
+        for endpoint in await session.follow(endpoints_of(call, session.settings)):
             try:
                 await session.client.maintenance.defragment(endpoint, timeout_s=session.timeout_s)
             except WireError as error:

@@ -1,46 +1,25 @@
-"""`etcdctl endpoint ...`."""
+"""`etcdctl endpoint status` and `endpoint hashkv`."""
 
-import asyncio
-from time import perf_counter_ns
-
-from kvorum.cli.etcdctl.commands.health import HEALTH_KEY
-from kvorum.cli.etcdctl.display import (
-    Display,
-    EndpointHash,
-    EndpointHealth,
-    EndpointStatus,
-    display_of,
-)
-from kvorum.cli.etcdctl.session import (
-    Session,
-    cluster_endpoints,
-    endpoints_of,
-    make_client,
-    run,
-)
+from kvorum.cli.etcdctl.display import Display, EndpointHash, EndpointStatus
+from kvorum.cli.etcdctl.steps import Call, Steps, endpoints_of, learn_version
+from kvorum.cli.etcdctl.unary import run_steps
+from kvorum.cli.etcdctl.wire import HASH_KV, STATUS
 from kvorum.cli.shared.cobra import Context, command, flag
-from kvorum.cli.shared.connection import resolve_password, with_discovered
 from kvorum.cli.shared.exits import CommandError, Exit
-from kvorum.cli.shared.log import Stamp
 from kvorum.cli.shared.pflag import INT64
-from kvorum.cli.shared.settings import Settings
+from kvorum.cli.shared.settings import Settings, load_settings
 from kvorum.cli.shared.stdio import write_error
-from kvorum.client import Client, describe
-from kvorum.errors import PermissionDeniedError, WireError
-from kvorum.golang.text import format_duration
-from kvorum.proto.alarms import alarm_name
-from kvorum.proto.rpc_pb2 import AlarmResponse
+from kvorum.client.errors import describe
+from kvorum.errors import WireError
 
 
 @command("status", "", "Show the status of each endpoint")
 def status(call: Context) -> None:
-    async def body(session: Session) -> None:
+    def steps(settings: Settings, display: Display) -> Steps[None]:
         statuses, failed = [], False
-        for endpoint in await endpoints_of(call, session):
+        for endpoint in (yield from endpoints_of(call, settings)):
             try:
-                response = await session.client.maintenance.status(
-                    endpoint, timeout_s=session.timeout_s
-                )
+                response = yield Call(STATUS, endpoint=endpoint)
             except WireError as error:
                 failed = True
                 write_error(
@@ -48,88 +27,29 @@ def status(call: Context) -> None:
                 )
             else:
                 statuses.append(EndpointStatus(endpoint, response))
-        session.display.endpoint_status(statuses)
+        display.endpoint_status(statuses)
         if failed:
             raise CommandError(Exit.ERROR, None)
 
-    run(call, body)
+    run_steps(load_settings(call), steps)
 
 
 @command("hashkv", "", "Show the KV history hash of each endpoint")
 @flag("rev", INT64, 0, "hash up to this revision (0 means the current revision)")
 def hash_kv(call: Context) -> None:
-    async def body(session: Session) -> None:
+    def steps(settings: Settings, display: Display) -> Steps[None]:
         hashes, failure = [], None
-        for endpoint in await endpoints_of(call, session):
+        for endpoint in (yield from endpoints_of(call, settings)):
             try:
-                response = await session.client.maintenance.hash_kv(
-                    endpoint, revision=call.get_int("rev"), timeout_s=session.timeout_s
-                )
+                response = yield Call(HASH_KV, {"revision": call.get_int("rev")}, endpoint=endpoint)
             except WireError as error:
                 failure = error
                 write_error(f"Failed to get the hash of endpoint {endpoint} ({describe(error)})\n")
             else:
                 hashes.append(EndpointHash(endpoint, response))
-                await session.learn_version("table", endpoint=endpoint)
-        session.display.endpoint_hash_kv(hashes)
+                yield from learn_version(display, "table", endpoint=endpoint)
+        display.endpoint_hash_kv(hashes)
         if failure is not None:
             raise CommandError(Exit.ERROR, describe(failure))
 
-    run(call, body)
-
-
-def check_health(call: Context, settings: Settings) -> None:
-    """Print the health of each endpoint.
-
-    Raises:
-        CommandError: One is unhealthy.
-    """
-    settings = with_discovered(settings)
-    display = display_of(settings)
-    settings = resolve_password(settings)
-    healths = asyncio.run(_healths(call, settings, display))
-    display.endpoint_health(healths)
-    if any(health.error for health in healths):
-        raise CommandError(Exit.ERROR, "unhealthy cluster")
-
-
-async def _healths(call: Context, settings: Settings, display: Display) -> list[EndpointHealth]:
-    """Check all endpoints concurrently, and return the results in order of completion."""
-    endpoints = settings.endpoints
-    if call.get_bool("cluster"):
-        async with make_client(settings, endpoints) as client:
-            endpoints = await cluster_endpoints(client, settings.command_timeout_s)
-    checks = [_health(settings, display, endpoint) for endpoint in endpoints]
-    return [await check for check in asyncio.as_completed(checks)]
-
-
-async def _health(settings: Settings, display: Display, endpoint: str) -> EndpointHealth:
-    client = make_client(settings, (endpoint,), logger="client", stamp=Stamp.SECONDS)
-    async with client:
-        try:
-            await client.authenticate()
-        except WireError as error:
-            return EndpointHealth(endpoint=endpoint, healthy=False, error=describe(error))
-        start_ns = perf_counter_ns()
-        error_text = ""
-        try:
-            await client.kv.get(HEALTH_KEY, timeout_s=settings.command_timeout_s)
-        except PermissionDeniedError:
-            pass  # the denial itself required quorum
-        except WireError as error:
-            error_text = describe(error)
-        took = format_duration(perf_counter_ns() - start_ns)
-        if not error_text:
-            error_text = await _alarms(client, settings.command_timeout_s)
-            await Session(settings, display, client).learn_version("table")
-    return EndpointHealth(endpoint=endpoint, healthy=not error_text, took=took, error=error_text)
-
-
-async def _alarms(client: Client, timeout_s: float) -> str:
-    """Describe the cluster's active alarms, or return "" if there are none."""
-    try:
-        response: AlarmResponse = await client.maintenance.alarms(timeout_s=timeout_s)
-    except WireError:
-        return "Unable to fetch the alarm list"
-    names = [alarm_name(alarm.alarm) for alarm in response.alarms]
-    return "Active Alarm(s): " + "".join(f"{name} " for name in names) if names else ""
+    run_steps(load_settings(call), steps)

@@ -13,7 +13,6 @@ from kvorum.cli.shared.exits import CommandError, Exit, bad_args
 from kvorum.cli.shared.pflag import BOOL, INT64, STRING
 from kvorum.cli.shared.settings import load_settings
 lazy from kvorum.cli.etcdctl.display import Display
-lazy from kvorum.cli.etcdctl.plain import PlainDisplay
 lazy from kvorum.cli.etcdctl.session import Session, run
 lazy from kvorum.proto.rpc_pb2 import RangeRequest, RangeResponse
 
@@ -45,7 +44,7 @@ _TARGETS = {"": 0, "KEY": 0, "VERSION": 1, "CREATE": 2, "MODIFY": 3, "VALUE": 4}
 def get(call: Context) -> None:
     fields = range_fields(call.args, call.flag_set.values)
 
-    def show(display: Display | PlainDisplay, response: RangeResponse) -> None:
+    def show(display: Display, response: RangeResponse) -> None:
         if call.get_bool("count-only") and display.name != "fields":
             raise bad_args("--count-only is only for `--write-out=fields`")
         value_only = call.get_bool("print-value-only")

@@ -3,7 +3,7 @@
 from kvorum.cli.etcdctl.unary import show_if_healthy
 from kvorum.cli.shared.cobra import Context, command
 from kvorum.cli.shared.settings import load_settings
-lazy from kvorum.cli.etcdctl.commands.endpoint import check_health
+lazy from kvorum.cli.etcdctl.commands.health_checks import check_health
 
 HEALTH_KEY = b"health"
 """The key that a health check reads. It need not exist."""

@@ -1,11 +1,13 @@
 """`etcdctl member list`."""
 
 from kvorum.cli.etcdctl.consistency import CONSISTENCIES, CONSISTENCY_TEXT, is_serializable
-from kvorum.cli.etcdctl.unary import run_unary
+from kvorum.cli.etcdctl.display import Display
+from kvorum.cli.etcdctl.steps import Call, Steps, learn_version
+from kvorum.cli.etcdctl.unary import run_steps
 from kvorum.cli.etcdctl.wire import MEMBER_LIST
 from kvorum.cli.shared.cobra import Context, command, flag
 from kvorum.cli.shared.pflag import STRING
-from kvorum.cli.shared.settings import load_settings
+from kvorum.cli.shared.settings import Settings, load_settings
 
 
 @command(
@@ -18,5 +20,10 @@ from kvorum.cli.shared.settings import load_settings
 @flag("consistency", STRING, "l", CONSISTENCY_TEXT, choices=CONSISTENCIES)
 def member_list(call: Context) -> None:
     fields = {"linearizable": not is_serializable(call.get_str("consistency"))}
-    settings = load_settings(call)
-    run_unary(settings, MEMBER_LIST, fields, lambda display, members: display.member_list(members))
+
+    def steps(_: Settings, display: Display) -> Steps[None]:
+        members = yield Call(MEMBER_LIST, fields)
+        yield from learn_version(display, "table")
+        display.member_list(members)
+
+    run_steps(load_settings(call), steps)

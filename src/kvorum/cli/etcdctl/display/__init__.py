@@ -1,7 +1,6 @@
 """The output formats (`--write-out`), which etcdctl calls printers."""
 
-from kvorum.cli.etcdctl.display.base import Display, EndpointHash, EndpointStatus
-from kvorum.cli.etcdctl.plain import EndpointHealth
+from kvorum.cli.etcdctl.display.base import Display, EndpointHash, EndpointHealth, EndpointStatus
 from kvorum.cli.shared.exits import CommandError, Exit
 from kvorum.cli.shared.settings import Settings
 lazy from kvorum.cli.etcdctl.display.fields import FieldsDisplay

@@ -1,12 +1,11 @@
 """The base class of the output formats. A method that is not overridden is unsupported."""
 
 from collections.abc import Sequence
-from dataclasses import dataclass
-from typing import NoReturn, Protocol
+lazy from typing import NoReturn
 
-from kvorum.cli.etcdctl.plain import EndpointHealth
 from kvorum.cli.shared.exits import CommandError, Exit
-from kvorum.proto.rpc_pb2 import (
+lazy from kvorum.cli.etcdctl.display.changed import Changed
+lazy from kvorum.proto.rpc_pb2 import (
     AlarmResponse,
     AuthRoleGetResponse,
     AuthRoleListResponse,
@@ -29,34 +28,31 @@ from kvorum.proto.rpc_pb2 import (
     MoveLeaderResponse,
     PutResponse,
     RangeResponse,
-    ResponseHeader,
     StatusResponse,
     TxnResponse,
     WatchResponse,
 )
 
 
-class Changed(Protocol):
-    """A response that has only a header."""
+class EndpointHealth:
+    """The result of a health check. `took` is a duration in Go's format."""
 
-    @property
-    def header(self) -> ResponseHeader: ...
+    def __init__(self, *, endpoint: str, healthy: bool, took: str = "", error: str = "") -> None:
+        self.endpoint, self.healthy, self.took, self.error = endpoint, healthy, took, error
 
 
-@dataclass(frozen=True, slots=True)
 class EndpointStatus:
     """The status of one endpoint."""
 
-    endpoint: str
-    response: StatusResponse
+    def __init__(self, endpoint: str, response: StatusResponse) -> None:
+        self.endpoint, self.response = endpoint, response
 
 
-@dataclass(frozen=True, slots=True)
 class EndpointHash:
     """The KV hash of one endpoint."""
 
-    endpoint: str
-    response: HashKVResponse
+    def __init__(self, endpoint: str, response: HashKVResponse) -> None:
+        self.endpoint, self.response = endpoint, response
 
 
 class Display:

@@ -5,12 +5,12 @@ from collections.abc import Sequence
 from typing import Final
 
 from kvorum.cli.etcdctl.display.base import (
-    Changed,
     Display,
     EndpointHash,
+    EndpointHealth,
     EndpointStatus,
 )
-from kvorum.cli.etcdctl.plain import EndpointHealth, truth
+from kvorum.cli.etcdctl.display.rows import truth
 from kvorum.cli.shared.output_version import V3_6, is_since
 from kvorum.cli.shared.stdio import write_text
 from kvorum.golang.quote import quote
@@ -34,6 +34,7 @@ from kvorum.proto.rpc_pb2 import (
     TxnResponse,
     WatchResponse,
 )
+lazy from kvorum.cli.etcdctl.display.changed import Changed
 
 Lines = list[str]
 

@@ -5,9 +5,8 @@ from typing import Any
 
 from google.protobuf.message import Message
 
-from kvorum.cli.etcdctl.display.base import EndpointHash, EndpointStatus
+from kvorum.cli.etcdctl.display.base import EndpointHash, EndpointHealth, EndpointStatus
 from kvorum.cli.etcdctl.display.responses import ResponseDisplay
-from kvorum.cli.etcdctl.plain import EndpointHealth
 from kvorum.cli.shared.output_version import V3_7, is_since
 from kvorum.cli.shared.stdio import write_text
 from kvorum.golang.json import encode, fields_of

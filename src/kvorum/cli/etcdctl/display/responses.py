@@ -3,8 +3,9 @@
 from abc import abstractmethod
 from typing import Any
 
-from kvorum.cli.etcdctl.display.base import Changed, Display
-from kvorum.proto.rpc_pb2 import (
+from kvorum.cli.etcdctl.display.base import Display
+lazy from kvorum.cli.etcdctl.display.changed import Changed
+lazy from kvorum.proto.rpc_pb2 import (
     AlarmResponse,
     AuthRoleGetResponse,
     AuthRoleListResponse,

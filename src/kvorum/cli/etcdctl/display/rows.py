@@ -1,16 +1,15 @@
 """Rows shared by the simple and table formats."""
 
 from collections.abc import Callable, Sequence
-from typing import Final
+lazy from typing import Final
 
 from kvorum.cli.etcdctl.display.base import EndpointHash, EndpointStatus
-from kvorum.cli.etcdctl.plain import truth
-from kvorum.cli.shared.output_version import V3_6, is_since
 from kvorum.golang.text import format_size
-from kvorum.proto.alarms import alarm_name
-from kvorum.proto.rpc_pb2 import NONE, AlarmMember, StatusResponse
+lazy from kvorum.cli.shared.output_version import V3_6, is_since
+lazy from kvorum.proto.alarms import alarm_name
+lazy from kvorum.proto.rpc_pb2 import NONE, AlarmMember, Member, StatusResponse
 
-Column = tuple[str, Callable[[StatusResponse], str], bool]
+type Column = tuple[str, Callable[[StatusResponse], str], bool]
 """The header, the cell formatter, and whether the column is new in 3.6."""
 
 STATUS_COLUMNS: Final[Sequence[Column]] = (
@@ -60,3 +59,19 @@ def alarm_text(alarm: AlarmMember) -> str:
     if alarm.alarm != NONE:
         parts.append(f"alarm:{alarm_name(alarm.alarm)} ")
     return "".join(parts)
+
+
+def truth(value: bool) -> str:
+    """Format a boolean as Go does."""
+    return "true" if value else "false"
+
+
+def member_row(member: Member) -> list[str]:
+    return [
+        f"{member.ID:x}",
+        "started" if member.name else "unstarted",
+        member.name,
+        ",".join(member.peerURLs),
+        ",".join(member.clientURLs),
+        truth(member.isLearner),
+    ]

@@ -1,30 +1,34 @@
 """`--write-out=simple`: the default, line-oriented format."""
 
 from collections.abc import Sequence
+from functools import cache
 
 from kvorum.cli.etcdctl.display.base import (
-    Changed,
     Display,
     EndpointHash,
+    EndpointHealth,
     EndpointStatus,
 )
-from kvorum.cli.etcdctl.display.roles import role_text
-from kvorum.cli.etcdctl.display.rows import (
+from kvorum.cli.shared.stdio import write, write_error, write_text
+from kvorum.golang.quote import quote, to_text
+lazy from kvorum.cli.etcdctl.display.changed import Changed
+lazy from kvorum.cli.etcdctl.display.roles import role_text
+lazy from kvorum.cli.etcdctl.display.rows import (
     alarm_text,
     hash_table,
+    member_row,
     status_table,
+    truth,
 )
-from kvorum.cli.etcdctl.plain import PlainDisplay, truth, write_rows
-from kvorum.cli.shared.stdio import write, write_text
-from kvorum.golang.quote import quote, to_text
-from kvorum.proto.kv_pb2 import Event
-from kvorum.proto.rpc_pb2 import (
+lazy from kvorum.proto.kv_pb2 import Event, KeyValue
+lazy from kvorum.proto.rpc_pb2 import (
     AlarmResponse,
     AuthRoleGetResponse,
     AuthRoleListResponse,
     AuthStatusResponse,
     AuthUserGetResponse,
     AuthUserListResponse,
+    DeleteRangeResponse,
     DowngradeResponse,
     LeaseGrantResponse,
     LeaseKeepAliveResponse,
@@ -32,20 +36,51 @@ from kvorum.proto.rpc_pb2 import (
     LeaseRevokeResponse,
     LeaseTimeToLiveResponse,
     MemberAddResponse,
+    MemberListResponse,
     MemberPromoteResponse,
     MemberRemoveResponse,
     MemberUpdateResponse,
     MoveLeaderResponse,
+    PutResponse,
+    RangeResponse,
     ResponseHeader,
     TxnResponse,
     WatchResponse,
 )
 
-_TYPE_LINES = {number: f"{name}\n".encode() for name, number in Event.EventType.items()}
 
-
-class SimpleDisplay(PlainDisplay, Display):
+class SimpleDisplay(Display):
     r"""Prints keys and values one per line, raw or (with `is_hex`) as `\x61`."""
+
+    name = "simple"
+
+    def __init__(self, *, is_hex: bool) -> None:
+        self._is_hex = is_hex
+
+    def get(self, response: RangeResponse, *, value_only: bool = False) -> None:
+        write(b"".join(self._kv(kv, value_only=value_only) for kv in response.kvs))
+
+    def put(self, response: PutResponse) -> None:
+        previous = self._kv(response.prev_kv) if response.HasField("prev_kv") else b""
+        write(b"OK\n" + previous)
+
+    def delete(self, response: DeleteRangeResponse) -> None:
+        write(b"%d\n" % response.deleted + b"".join(map(self._kv, response.prev_kvs)))
+
+    def member_list(self, response: MemberListResponse) -> None:
+        _write_rows([member_row(member) for member in response.members])
+
+    def endpoint_health(self, healths: Sequence[EndpointHealth]) -> None:
+        for health in healths:
+            if health.error:
+                write_error(
+                    f"{health.endpoint} is unhealthy: failed to commit proposal: {health.error}\n"
+                )
+            else:
+                write_text(
+                    f"{health.endpoint} is healthy: successfully committed proposal: "
+                    f"took = {health.took}\n"
+                )
 
     def txn(self, response: TxnResponse) -> None:
         write(b"SUCCESS\n" if response.succeeded else b"FAILURE\n")
@@ -63,7 +98,7 @@ class SimpleDisplay(PlainDisplay, Display):
         parts: list[bytes] = []
         for event in response.events:
             previous = self._kv(event.prev_kv) if event.HasField("prev_kv") else b""
-            parts += (_TYPE_LINES[event.type], previous, self._kv(event.kv))
+            parts += (_type_line(event.type), previous, self._kv(event.kv))
         write(b"".join(parts))
 
     def grant(self, response: LeaseGrantResponse) -> None:
@@ -150,11 +185,33 @@ class SimpleDisplay(PlainDisplay, Display):
         write_text("".join(f"{name}\n" for name in response.roles))
 
     def endpoint_status(self, statuses: Sequence[EndpointStatus]) -> None:
-        write_rows(status_table(statuses)[1])
+        _write_rows(status_table(statuses)[1])
 
     def endpoint_hash_kv(self, hashes: Sequence[EndpointHash]) -> None:
-        write_rows(hash_table(hashes)[1])
+        _write_rows(hash_table(hashes)[1])
+
+    def _kv(self, kv: KeyValue, *, value_only: bool = False) -> bytes:
+        key, value = kv.key, kv.value
+        if self._is_hex:
+            key, value = _in_hex(key), _in_hex(value)
+        return value + b"\n" if value_only else b"%b\n%b\n" % (key, value)
 
 
 def _changed(member_id: int, what: str, header: ResponseHeader) -> str:
     return f"Member {member_id:16x} {what} cluster {header.cluster_id:16x}\n"
+
+
+@cache
+def _type_line(event_type: int) -> bytes:
+    return f"{Event.EventType.Name(event_type)}\n".encode()
+
+
+def _in_hex(value: bytes) -> bytes:
+    digits, text = value.hex().encode(), bytearray(b"\\x00") * len(value)
+    text[2::4], text[3::4] = digits[::2], digits[1::2]
+    return bytes(text)
+
+
+def _write_rows(rows: Sequence[Sequence[str]]) -> None:
+    """Print one line for each row."""
+    write_text("".join(", ".join(row) + "\n" for row in rows))

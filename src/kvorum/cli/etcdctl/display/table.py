@@ -2,13 +2,12 @@
 
 from collections.abc import Sequence
 
-from kvorum.cli.etcdctl.display.base import Display, EndpointHash, EndpointStatus
-from kvorum.cli.etcdctl.display.rows import hash_table, status_table
-from kvorum.cli.etcdctl.plain import EndpointHealth, member_row, truth
+from kvorum.cli.etcdctl.display.base import Display, EndpointHash, EndpointHealth, EndpointStatus
+from kvorum.cli.etcdctl.display.rows import hash_table, member_row, status_table, truth
 from kvorum.cli.shared.grid import render
 from kvorum.cli.shared.output_version import V3_7, is_since
 from kvorum.cli.shared.stdio import write_text
-from kvorum.proto.rpc_pb2 import MemberListResponse
+lazy from kvorum.proto.rpc_pb2 import MemberListResponse
 
 MEMBER_HEADINGS = ("ID", "Status", "Name", "Peer Addrs", "Client Addrs", "Is Learner")
 HEALTH_HEADINGS = ("endpoint", "health", "took", "error")
