@@ -23,11 +23,13 @@ from tests.support.storage.bbolt.damage import flip_bit
 from tests.support.waiting import wait_until
 
 from bench import arguments
-from bench.arguments import commands_of
+from bench.arguments import between, commands_of
 from bench.backup_size import anonymous_mib
 from bench.data_files import make_snapshot
 from bench.large_database import DEADLINE_S, ROW_BYTES, VALUE_BYTES, member, run, timed
 
+SIZE_GIB = between(0.5, 1024.0)
+"""A small database gets no `db.keys`, for which the run waits, and too short a scrub."""
 QUIET_S = 20.0
 SCRUB_ENDED = "kvorum_db_last_scrub_timestamp_seconds"
 wait = partial(wait_until, timeout_s=DEADLINE_S, interval_s=0.1)
@@ -124,7 +126,7 @@ def measure(command: list[str], rows: int, folder: Path) -> Iterator[str]:
 
 def main() -> None:
     parser = argparse.ArgumentParser(prog="python -m bench.repair", description=__doc__)
-    parser.add_argument("size", type=float, metavar="GIB", help="at least 0.5")
+    parser.add_argument("size", type=SIZE_GIB, metavar="GIB", help="at least 0.5")
     parser.add_argument("--server", default="compiled", metavar="NAME[=COMMAND]")
     chosen = parser.parse_args()
     (command,) = commands_of([chosen.server], parser).values()

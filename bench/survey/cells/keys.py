@@ -1,5 +1,8 @@
 """`kvorum keys`, on stock members."""
 
+import re
+from itertools import batched
+
 from bench.survey.calls import prefix
 from bench.survey.cell import growth, growth_table
 from bench.survey.data import APP, KEYS, digest, filled, first_pass, holding, key, texts
@@ -32,6 +35,16 @@ def undelete(side, count):
         flags = member.flag, f"--revision={revision}"
         side.run("kvorum", "keys", "undelete", "--prefix", "/app/", *flags)
         return member.count(b"/app/") == count
+
+
+@growth("kvorum/keys-deletions", "keys deletions of N keys, 100 in each revision", size=3000)
+def deletions(side, count):
+    with holding(side.stock, texts(count)) as member:
+        keys = sorted(map(key, range(count)))
+        for batch in batched(keys, 100, strict=True):
+            member.DeleteRange(key=batch[0], range_end=batch[-1] + b"\0")
+        output = side.run("kvorum", "keys", "deletions", member.flag)
+        return sum(int(n.replace(b",", b"")) for n in re.findall(rb"([\d,]+) key", output)) == count
 
 
 @growth_table(
