@@ -7,6 +7,7 @@ import pytest
 
 from kvorum.errors import NoLeaderError, PermissionDeniedError, WireError
 from kvorum.peer.http import PeerConnection
+from kvorum.peer.renewals import BATCH_PATH, decode_numbers
 from kvorum.proto import rpc_pb2 as rpc
 from kvorum.proto.raftpb import Message, MessageType
 from tests.simulation.clients.calls import Connections, Stream, method_named
@@ -87,11 +88,12 @@ def forwarded(sim, monkeypatch):
     """By sender and receiver, the number of renewals on each connection."""
     counts, request = {}, PeerConnection.request
 
-    def counted(connection, method, path, *arguments):
-        if path == "/leases":
+    def counted(connection, method, path, headers=(), body=b""):
+        if path in {"/leases", BATCH_PATH}:
             link = sim.kernel.thread.process.host, sim.network.machines[connection.url]
-            counts.setdefault(link, Counter())[connection] += 1
-        return request(connection, method, path, *arguments)
+            count = len(decode_numbers(body)) if path == BATCH_PATH else 1
+            counts.setdefault(link, Counter())[connection] += count
+        return request(connection, method, path, headers, body)
 
     monkeypatch.setattr(PeerConnection, "request", counted)
     return counts
@@ -128,6 +130,16 @@ def test_crowd_through_a_failover_is_forwarded_only_by_the_remaining_follower(
     assert [link for link in forwarded if old not in link] == [(follower, sim.leader)]
     assert all(len(connections) <= CONNECTIONS_MAX for connections in forwarded.values())
     assert forwarded[follower, sim.leader].total() <= 3 * len(crowd) // 2
+
+
+def test_crowd_shares_its_requests_also_when_the_leader_must_be_confirmed(sim, forwarded):
+    leader, follower = sim.leader, sim.followers[0]
+    crowd = [KeepAlive(sim, follower) for _ in range(20)]
+    for _ in range(2):
+        sim.run(2 * sim.config.election_timeout_s)
+        renew(sim, *crowd)
+    assert forwarded[follower, leader].total() == 2 * len(crowd), "none was sent again singly"
+    assert len(forwarded[follower, leader]) < len(crowd) // 2
 
 
 def test_silent_old_leader_delays_no_renewal_after_the_election(sim):

@@ -4,8 +4,9 @@ Source: docs/facts/peer.md, "Endpoints" and "Bootstrap and join".
 """
 
 import json
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from contextlib import closing, suppress
+from functools import partial
 from typing import Any, Final
 
 from google.protobuf.message import DecodeError as ProtobufDecodeError
@@ -15,6 +16,7 @@ from kvorum.peer.options import PeerOptions
 from kvorum.peer.pipeline import connection_to
 from kvorum.peer.poller import Poller
 from kvorum.peer.pool import ConnectionPool, PeerRequest, exchange
+from kvorum.peer.renewals import BATCH_PATH, RenewalBatcher
 from kvorum.proto.lease_pb2 import LeaseInternalRequest, LeaseInternalResponse
 from kvorum.proto.rpc_pb2 import (
     LeaseKeepAliveRequest,
@@ -22,10 +24,10 @@ from kvorum.proto.rpc_pb2 import (
     LeaseTimeToLiveRequest,
 )
 from kvorum.server.interfaces.clients import LeaseTtl
-from kvorum.server.interfaces.peers import DatabaseState, DefragReason, PeerRefusedError
+from kvorum.server.interfaces.peers import NOT_READY, DatabaseState, DefragReason, PeerRefusedError
 
 CONNECTIONS_MAX: Final = 256
-"""Connections for renewals to one peer: 8,500 renewals per second at a round trip of 30 ms."""
+"""Connections for renewals to one peer: 8,500 requests per second at a round trip of 30 ms."""
 RENEWALS: Final = "renewals"
 VERSION_PATH: Final = "/version"
 
@@ -51,6 +53,9 @@ class HttpPeerApiClient:
         self._connections_max = min(connections_max, CONNECTIONS_MAX)
         self._pools: dict[tuple[str, str], ConnectionPool] = {}
         self._poller = Poller(options, timeout_s)
+        self._leader_urls: Sequence[str] = ()
+        self._batcher = RenewalBatcher()
+        """For the leader with those URLs."""
         self._is_closed = False
 
     def close(self) -> None:
@@ -98,6 +103,16 @@ class HttpPeerApiClient:
 
     async def lease_renew(self, urls: Sequence[str], lease_id: int) -> int:
         """Renew a lease on the leader. Returns the TTL in seconds."""
+        if urls != self._leader_urls:
+            self._leader_urls, self._batcher = urls, RenewalBatcher()
+        ttl_s = await self._batcher.renew(lease_id, partial(self._post_batch, urls))
+        return await self.lease_renew_singly(urls, lease_id) if ttl_s == NOT_READY else ttl_s
+
+    async def _post_batch(self, urls: Sequence[str], body: Callable[[], bytes]) -> bytes:
+        return (await self._request(urls, "POST", BATCH_PATH, body, kind=RENEWALS)).body
+
+    async def lease_renew_singly(self, urls: Sequence[str], lease_id: int) -> int:
+        """Renew a lease with a request of its own, as stock does."""
         body = LeaseKeepAliveRequest(ID=lease_id).SerializeToString()
         response = await self._request(urls, "POST", "/leases", body, kind=RENEWALS)
         try:
@@ -138,7 +153,7 @@ class HttpPeerApiClient:
         urls: Sequence[str],
         method: str,
         path: str,
-        body: bytes = b"",
+        body: bytes | Callable[[], bytes] = b"",
         *,
         kind: str = "",
         token: str = "",

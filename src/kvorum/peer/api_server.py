@@ -11,6 +11,7 @@ from typing import Any, Final
 from google.protobuf.message import DecodeError as ProtobufDecodeError
 
 from kvorum.errors import (
+    DecodeError,
     LearnerNotReadyError,
     LeaseNotFoundError,
     MemberNotFoundError,
@@ -27,6 +28,7 @@ from kvorum.logs.logger import Logger
 from kvorum.peer.bodies import BodyHandler, BodyReceiver
 from kvorum.peer.checks import method_not_allowed, reject
 from kvorum.peer.options import PeerOptions
+from kvorum.peer.renewals import BATCH_PATH, decode_numbers, encode_numbers
 from kvorum.proto.lease_pb2 import LeaseInternalRequest, LeaseInternalResponse
 from kvorum.proto.rpc_pb2 import (
     LeaseKeepAliveRequest,
@@ -81,6 +83,8 @@ class PeerApiService:
             return self._with_body(request, exchange, "GET", self._hash_kv)
         if path == "/leases":
             return self._with_body(request, exchange, "POST", self._renew)
+        if path == BATCH_PATH:  # Kvorum only
+            return self._with_body(request, exchange, "POST", self._renew_batch)
         if path == "/leases/internal":
             return self._with_body(request, exchange, "POST", self._time_to_live)
         if path == "/kvorum/database":  # Kvorum only
@@ -194,6 +198,14 @@ class PeerApiService:
             return reject(408, "waiting for node to catch up its applied index has timed out")
         response = LeaseKeepAliveResponse(ID=lease_id, TTL=ttl_s)
         return HttpResponse(200, response.SerializeToString(), PROTOBUF)
+
+    async def _renew_batch(self, body: bytes) -> HttpResponse:
+        try:
+            lease_ids = decode_numbers(body)
+        except DecodeError as error:
+            return reject(400, str(error))
+        ttls = await self._info.lease_renew_ready(lease_ids)
+        return HttpResponse(200, encode_numbers(ttls), "application/octet-stream")
 
     def _time_to_live(self, body: bytes) -> HttpResponse | Awaitable[HttpResponse]:
         try:

@@ -110,7 +110,7 @@ async def asking(**limits: int) -> AsyncIterator[tuple[Leader, HttpPeerApiClient
 async def test_lease_requests_reuse_one_connection_per_kind() -> None:
     async with asking() as (leader, requests):
         for _ in range(20):
-            assert await requests.lease_renew([leader.url], 1) == TTL_S
+            assert await requests.lease_renew_singly([leader.url], 1) == TTL_S
             life = await requests.lease_time_to_live([leader.url], 1, with_keys=False)
             assert life.granted_s == TTL_S
         assert (leader.questions, leader.connections) == (40, 2)
@@ -125,11 +125,11 @@ async def test_time_to_live_of_another_lease_is_an_error() -> None:
 async def test_concurrent_requests_use_separate_connections() -> None:
     count = 5 * DIALS_MAX
     async with asking(together=count) as (leader, requests):
-        renewals = [requests.lease_renew([leader.url], 1) for _ in range(count)]
+        renewals = [requests.lease_renew_singly([leader.url], 1) for _ in range(count)]
         assert await asyncio.gather(*renewals) == [TTL_S] * count
         assert leader.connections == count
         for _ in range(5):
-            await requests.lease_renew([leader.url], 1)
+            await requests.lease_renew_singly([leader.url], 1)
         assert leader.connections == count
 
 
@@ -137,7 +137,7 @@ async def test_request_to_a_dead_member_leaves_no_reference_cycle() -> None:
     async with asking() as (_, requests):
         with collector_off():
             with suppress(PeerHttpError):
-                await requests.lease_renew([f"http://127.0.0.1:{free_port()}"] * 2, 1)
+                await requests.lease_renew_singly([f"http://127.0.0.1:{free_port()}"] * 2, 1)
             await asyncio.sleep(0)
             assert not collect_cycles()
 
@@ -145,13 +145,13 @@ async def test_request_to_a_dead_member_leaves_no_reference_cycle() -> None:
 async def test_closed_connection_is_redialed() -> None:
     async with asking(lasts=1) as (leader, requests):
         for _ in range(10):
-            assert await requests.lease_renew([leader.url], 1) == TTL_S
+            assert await requests.lease_renew_singly([leader.url], 1) == TTL_S
         assert (leader.questions, leader.connections) == (10, 10)
 
 
 async def test_peer_that_accepts_and_closes_is_not_dialed_for_every_request() -> None:
     async with asking(lasts=0) as (leader, requests):
-        renewals = [requests.lease_renew([leader.url], 1) for _ in range(300)]
+        renewals = [requests.lease_renew_singly([leader.url], 1) for _ in range(300)]
         errors = await asyncio.gather(*renewals, return_exceptions=True)
         assert {type(error) for error in errors} == {PeerHttpError}
         assert leader.connections <= 10 * DIALS_MAX
@@ -162,7 +162,7 @@ async def test_request_after_close_is_not_pooled() -> None:
     async with asking() as (leader, requests):
         requests.close()
         for _ in range(3):
-            assert await requests.lease_renew([leader.url], 1) == TTL_S
+            assert await requests.lease_renew_singly([leader.url], 1) == TTL_S
         assert leader.connections == 3
 
 
@@ -175,7 +175,7 @@ async def test_unusable_url_is_reported(url: str) -> None:
     async with asking() as (leader, requests):
         with pytest.raises(PeerHttpError, match="http"):
             await requests.versions([url])
-        assert await requests.lease_renew([url, leader.url], 1) == TTL_S
+        assert await requests.lease_renew_singly([url, leader.url], 1) == TTL_S
 
 
 async def test_endless_response_times_out() -> None:
@@ -250,7 +250,7 @@ class Crowd:
     def renew(self, count, urls=None):
         """Start renewals of new leases, whose IDs are their indexes in `calls`."""
         for _ in range(count):
-            renewal = self.client.lease_renew(urls or [self.url], len(self.calls))
+            renewal = self.client.lease_renew_singly(urls or [self.url], len(self.calls))
             self.calls.append(asyncio.create_task(renewal))
         return self.calls[-count:]
 
@@ -424,7 +424,7 @@ async def test_close_fails_all_requests_and_ends_all_connections(dials):
 async def test_failed_request_leaves_no_reference_cycle(end):
     async def renew():
         with suppress(PeerHttpError, asyncio.CancelledError):
-            await crowd.client.lease_renew([crowd.url], 1)
+            await crowd.client.lease_renew_singly([crowd.url], 1)
 
     async with crowded(0.05 if end == "timeout" else TIMEOUT_S) as crowd:
         with collector_off():
@@ -524,7 +524,7 @@ async def test_dials_are_spaced_only_while_the_member_lacks_cpu_time(
 
 async def test_idle_pool_does_not_measure_the_lag():
     async with asking() as (leader, requests):
-        await requests.lease_renew([leader.url], 1)
+        await requests.lease_renew_singly([leader.url], 1)
         (idle,) = requests._pools.values()
         await async_wait_until(lambda: idle._ticking is None)
         assert idle.is_connected

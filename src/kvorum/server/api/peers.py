@@ -3,6 +3,8 @@
 Source: docs/facts/peer.md, "Endpoints".
 """
 
+from collections.abc import Sequence
+
 from kvorum.errors import NotLeaderError
 from kvorum.server.api.authentication import Authenticator
 from kvorum.server.api.member import MemberApi
@@ -55,6 +57,9 @@ class PeerApi:
     async def lease_renew_here(self, lease_id: int) -> int:
         renewed = self._leases.renew(lease_id)
         return renewed if isinstance(renewed, int) else await renewed
+
+    async def lease_renew_ready(self, lease_ids: Sequence[int]) -> list[int]:
+        return await self._leases.renew_ready(lease_ids)
 
     async def lease_time_to_live_here(self, lease_id: int, *, with_keys: bool) -> LeaseTtl:
         self._check_is_leader()
