@@ -366,7 +366,7 @@ def test_local_runs_end_on_their_own_machines_and_take_turns():
 
 
 @pytest.mark.extended
-def test_local_run_without_a_turn_is_refused_during_nospace(tmp_path):
+def test_local_run_without_the_lock_is_refused_during_nospace(tmp_path):
     with subject_of(["kvorum"] * 3, proxied=False) as subject:
         cluster, member_id = subject.cluster, subject.headers[0].member_id
         with Calls(cluster.targets[0]) as calls:
@@ -376,10 +376,10 @@ def test_local_run_without_a_turn_is_refused_during_nospace(tmp_path):
         command += ["--to=etcd", f"--binary={require_stock('3.6').etcd}"]
         command.append(f"--endpoints={','.join(cluster.endpoints)}")
         env, log = {"XDG_STATE_HOME": str(tmp_path)}, tmp_path / "output"
-        for flags, code in (["--dry-run"], REFUSED), ([], REFUSED), (["--skip-check=turn"], DONE):
+        for flags, code in (["--dry-run"], REFUSED), ([], REFUSED), (["--skip-check=lock"], DONE):
             with start_program(*command, *flags, env=env, cwd=tmp_path, log=log) as run:
                 assert run.wait() == code, log.read_text()
-            assert ("add --skip-check=turn" in log.read_text()) == (code == REFUSED)
+            assert ("add --skip-check=lock" in log.read_text()) == (code == REFUSED)
             assert is_kvorum(subject.process(0).args()) == (code == REFUSED)
             log.unlink()
 

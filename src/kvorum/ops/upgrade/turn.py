@@ -1,8 +1,8 @@
 """Mutual exclusion between the runs of --local on several machines.
 
 Started at once, as by a playbook, each run would find the cluster healthy and stop its own member.
-So they take turns. The turn is a lease with a fixed ID, which etcd grants only once. Unlike a lock
-it needs no key, and so leaves the keyspace and the revision as they are.
+So they take turns. Their lock is a lease with a fixed ID, which etcd grants only once. It needs no
+key, and so leaves the keyspace and the revision as they are.
 """
 
 import asyncio
@@ -22,12 +22,13 @@ from kvorum.ops.polling import poll_until
 LEASE_ID: Final = int.from_bytes(b"kvorum-r")
 TTL_S: Final = 15
 """How long a run that was killed keeps its turn."""
-TURN: Final = "turn"
+LOCK: Final = "lock"
 """The name of the check for --skip-check."""
-NO_TURNS: Final = (
-    "during a NOSPACE alarm, runs on several machines cannot take turns, and could stop all members"
+NO_LOCK: Final = (
+    "a NOSPACE alarm prevents the lock that keeps runs on several machines from stopping all"
+    " members at once"
 )
-NO_TURNS_REMEDY: Final = "End the alarm, or make sure that this runs on one machine at a time"
+NO_LOCK_REMEDY: Final = "End the alarm, or make sure that this runs on one machine at a time"
 _WAITING: Final = (
     "another machine's run has the turn, and only one run at a time may check or restart members"
 )
@@ -69,7 +70,7 @@ class Turns:
             return _WAITING
         except NoSpaceError:
             if self._has_seen_quorum:  # in the first turn, the preflight names all blockers
-                self._checks.refuse(TURN, NO_TURNS, NO_TURNS_REMEDY.lower())
+                self._checks.refuse(LOCK, NO_LOCK, NO_LOCK_REMEDY.lower())
         except CorruptClusterError:
             pass  # the checks of the health refuse
         except NO_QUORUM as error:
