@@ -95,7 +95,9 @@ def test_doctor_reports_nospace_online_and_offline(tmp_path: Path) -> None:
         assert not [name for name, text in content.items() if b"big/" in text], "no keys in it"
         cluster.stop(0)
         report = answer_of("doctor", f"--data-dir={cluster.members[0].data_dir}", code=FAILED)
-        assert list(told(report, "problem").values()) == [cure.replace(f" {at}", "")]
+        ((text, cure),) = told(report, "problem").items()
+        assert "has a NOSPACE alarm" in text
+        assert re.findall("`(.*?)`", cure) == ["kvorum doctor --endpoints=URL"]
 
 
 def test_doctor_names_member_with_different_data(tmp_path: Path) -> None:
@@ -194,7 +196,7 @@ def test_doctor_reports_restore_by_old_etcdctl_with_a_remedy_that_works(tmp_path
         shutil.rmtree(member.data_dir)
         output_of("snapshot", "restore", snapshot, at, client="stock3.4")
         (remedy,) = told(answer_of("doctor", at, code=FAILED), "problem").values()
-        assert "again with `kvorum restore`" in remedy
+        assert "again: see `kvorum restore --help`" in remedy
         shutil.rmtree(member.data_dir)
         output_of("snapshot", "restore", snapshot, at)
         assert not told(answer_of("doctor", at), "problem")

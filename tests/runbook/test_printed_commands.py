@@ -40,6 +40,7 @@ IN_THEIR_SITUATION = {
     "etcdctl member update 1 --peer-urls=1",
     "etcdutl migrate --data-dir=DIR --format=etcd",
     "kvorum defrag --cluster --auto-disalarm",
+    "kvorum doctor --endpoints=URL",
     "kvorum local-cluster --dir=1 stop",  # tests/repo/test_make_up.py
     "kvorum member replace OLD",
     "kvorum member replace OLD --name=NEW --peer-url=URL",
@@ -48,7 +49,6 @@ IN_THEIR_SITUATION = {
     "kvorum recover-quorum",
     "kvorum recover-quorum --data-dir=DIR",
     "kvorum recover-quorum --data-dir=DIR --dry-run",
-    "kvorum restore --from-data-dir",
     "kvorum upgrade run --local --image=IMAGE",  # test_pod_images.py
 }
 """Advice that needs more than one healthy member, and has its own test."""

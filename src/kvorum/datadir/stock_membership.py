@@ -41,7 +41,7 @@ A v2 request starts with field 1, so these need no decoding, which saves 1 µs e
 _HEADER_FIELDS: Final = frozenset({"header", "ID"})
 _RESTORE_AGAIN: Final = (
     "If the directory has just been restored with an etcdctl before 3.5, move it away, and restore"
-    " the snapshot again with `kvorum restore`"
+    " the snapshot again: see `kvorum restore --help`"
 )
 _REPLACE: Final = "Replace this member, or restore a backup if the cluster has no healthy one"
 
@@ -198,7 +198,7 @@ def _check_roles(cluster: Cluster, snapshot: Snapshot | None, log_entries: list[
             raise MembershipError(
                 f"the database lists {name} as a {role}, but Raft does not",
                 f"{_RESTORE_AGAIN}. Otherwise start the etcd that wrote it, and run"
-                f" `etcdctl member remove {name}`",
+                f" `ETCDCTL_ENDPOINTS=URL etcdctl member remove {name}` with its URL",
             )
     if missing:
         raise MembershipError(

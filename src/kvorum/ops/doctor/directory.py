@@ -10,13 +10,12 @@ from kvorum.datadir.stopped import StoppedMember
 from kvorum.datadir.verify import verify_data_dir
 from kvorum.golang.text import format_size
 from kvorum.ops.checks import Checks
-from kvorum.ops.cluster_status import ClusterView
 from kvorum.ops.doctor.findings import Check, Finding, Findings, Severity
-from kvorum.ops.doctor.health import alarm_findings
 from kvorum.ops.output import pluralize
 from kvorum.ops.recovery.survivor import WAL_CHECK, Survivor, rescue_command
 from kvorum.ops.upgrade.preflight import V2_DATA_REMEDIATION
 from kvorum.presence import path_exists
+from kvorum.proto.alarms import alarm_name
 from kvorum.proto.rpc_pb2 import AlarmMember
 from kvorum.storage.buckets import ALARM, CLUSTER, CLUSTER_VERSION
 from kvorum.storage.bulk import copy_size
@@ -59,7 +58,7 @@ def check_data_dir(data_dir: Path, wal_dir: Path | None) -> Findings:
         is_old = is_lmdb(member.database)
         copy_bytes = copy_size(database) if is_old else size_bytes
         v2_keys = read_v2_data(member.snap_dir, wal_dir).keys()
-    yield from alarm_findings(ClusterView(0, (), 0, 0, alarms=tuple(alarms)))
+    yield from _stored_alarms(alarms)
     hashed = file_hash_kv(member.database)
     value = f"{hashed.hash} at revision {hashed.hash_revision}"
     yield Finding(Severity.OK, Check.HASH, target, value, f"HashKV is {value}")
@@ -81,3 +80,20 @@ def check_data_dir(data_dir: Path, wal_dir: Path | None) -> Findings:
         yield Finding(Severity.WARNING, Check.DISK_SPACE, target, value, text, fix)
     else:
         yield Finding(Severity.OK, Check.DISK_SPACE, target, value, text)
+
+
+def _stored_alarms(alarms: list[AlarmMember]) -> Findings:
+    """Leave the remedy to a check of the running cluster.
+
+    The alarm may have ended, and in a copied directory the stored URLs lead to the original.
+    """
+    fix = (
+        "With the URL of a running member, `kvorum doctor --endpoints=URL` shows whether it is"
+        " still active, and names the remedy."
+    )
+    for alarm in alarms:
+        name, member = alarm_name(alarm.alarm), f"{alarm.memberID:x}"
+        text = f"the database has a {name} alarm for member {member}"
+        yield Finding(Severity.PROBLEM, Check.ALARMS, member, name, text, fix)
+    if not alarms:
+        yield Finding(Severity.OK, Check.ALARMS, "cluster", "none", "none")

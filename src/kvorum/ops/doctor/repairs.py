@@ -5,6 +5,7 @@ import re
 from collections.abc import Callable, Mapping
 from contextlib import suppress
 from datetime import UTC, datetime
+from pathlib import Path
 from typing import Final
 
 from kvorum.clock import unix_ms
@@ -12,6 +13,7 @@ from kvorum.ops.cluster_status import ClusterView, MemberView
 from kvorum.ops.doctor.findings import Check, Finding, Findings, Severity
 from kvorum.ops.http_probes import HttpProbe, parse_metrics
 from kvorum.ops.members.plan import replace_command
+from kvorum.ops.recovery.survivor import rescue_command
 
 REPAIRING: Final = "kvorum_db_repairing"
 PAUSE_S: Final = 24 * 3600
@@ -64,7 +66,8 @@ def damage_fix(
     if not view.healthy:
         return (
             "Do not restart it yet. If its server log names an old revision, compact. Otherwise"
-            " restore a backup, or rescue the rest with `kvorum restore --from-data-dir`."
+            " restore a backup, or stop it and rescue the rest:"
+            f" `{rescue_command(Path('DIR'))}`."
         )
     if sum(voter is not member for voter in view.voting) < view.quorum:
         return "Do not stop it: the cluster needs it. Start the voters that are down, or add one."
