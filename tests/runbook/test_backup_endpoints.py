@@ -10,6 +10,7 @@ from itertools import permutations
 import pytest
 
 from kvorum.client import Client
+from kvorum.ops.backup.catalog.timeline import LATE_MS
 from kvorum.ops.backup.full.endpoints import NoMajorityError, fetch_own_cluster
 from kvorum.ops.backup.full.twins import START_ERROR_S
 from kvorum.proto.rpc_pb2 import LeaseGrantRequest
@@ -233,11 +234,15 @@ def test_twin_is_refused_until_it_has_outlived_the_original(kind, tmp_path):
 
 
 @pytest.mark.extended
-def test_service_does_not_take_its_own_late_changes_for_a_twin(tmp_path):
+@pytest.mark.parametrize("is_killed", [False, True], ids=["runs on", "is killed"])
+def test_service_does_not_take_its_own_late_changes_for_a_twin(tmp_path, is_killed):
     (store := tmp_path / "store").mkdir()
+    flags = ["--incremental-max-bytes=1"] * is_killed  # a segment for each late change
     with (
         start_server() as server,
-        backup_service(str(store), f"--endpoints={server.target}", log=tmp_path / "log") as run,
+        backup_service(
+            str(store), f"--endpoints={server.target}", *flags, log=tmp_path / "log"
+        ) as run,
     ):
         wait_until(lambda: backups_of(str(store)))
         revision = put(server.target)
@@ -249,9 +254,19 @@ def test_service_does_not_take_its_own_late_changes_for_a_twin(tmp_path):
             server.kill9()
             shutil.rmtree(server.data_dir)
             server.restart()
-            in_doubt_until_s = time.monotonic() + 2 * START_ERROR_S
+            in_doubt_until_s = time.monotonic() + (
+                LATE_MS / 1000 if is_killed else 2 * START_ERROR_S
+            )
             wait_until(lambda: time.monotonic() > in_doubt_until_s)
         finally:
             run.send_signal(signal.SIGCONT)
         wait_until(lambda: run.poll() is not None or len(backups_of(str(store))) == 2)
         assert run.poll() is None, (tmp_path / "log").read_text()
+        if is_killed:
+            run.terminate()
+            run.wait()
+            old, new = backups_of(str(store))
+            assert old.newest > revision + 1
+            shutil.rmtree(store / new.directory)  # as if it had not got that far
+            done = kvorum("backup", "--once", f"--store={store}", f"--endpoints={server.target}")
+            assert done.returncode == DONE, done.stderr
