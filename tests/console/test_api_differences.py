@@ -137,9 +137,9 @@ def test_no_format_changes_a_number_or_drops_a_name(site: Site) -> None:
 
 
 def test_text_shows_control_characters(site: Site) -> None:
-    site.etcd.put(KEY, "a\rb\u202ec\x1b\r\n")
+    site.etcd.put(KEY, "a\rb\u202ec\u200b\x1b\r\n")
     text = site.root.call("value", key=KEY, format="text")["text"]
-    assert text == "a\\u000db\\u202ec\\u001b\r\n"
+    assert text == "a\\u000db\\u202ec\\u200b\\u001b\r\n"
     site.etcd.delete(KEY)
 
 

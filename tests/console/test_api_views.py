@@ -1,5 +1,6 @@
 """The API of the views Cluster, Space and Backups."""
 
+import asyncio
 import json
 import re
 import shlex
@@ -8,16 +9,21 @@ from functools import partial
 from pathlib import Path
 from random import Random
 
+import pytest
+
 from kvorum.client import Client
 from kvorum.client.calls.methods import ALARM
+from kvorum.console.api.cluster import without_health_checks
 from kvorum.mvcc.keyvalue import encode_tombstone
 from kvorum.mvcc.revision import row_key
 from kvorum.ops.backup.catalog.coverage import read_first_row
 from kvorum.ops.backup.catalog.layout import read_catalog
 from kvorum.ops.backup.catalog.lineage import witness_of
 from kvorum.ops.backup.stores.store import open_store
+from kvorum.ops.keys.busy import find_busiest
 from kvorum.ops.keys.sizes import Usage
 from kvorum.ops.keys.usage_tree import LARGEST_MAX
+from kvorum.ops.member_reads import read_revision
 from kvorum.proto.auth_pb2 import Permission
 from kvorum.proto.ranges import prefix_range
 from kvorum.proto.rpc_pb2 import NOSPACE, AlarmRequest
@@ -155,3 +161,15 @@ def test_advised_commands_address_the_consoles_cluster(site: Site) -> None:
     commands = re.findall(r"`(kvorum (?:defrag|keys)[^`]*)`", advice)
     assert commands
     assert all(site.flags[0] in shlex.split(command) for command in commands)
+
+
+@pytest.mark.extended
+def test_sample_lists_no_prefix_for_the_checks_of_health(site: Site) -> None:
+    async def sample(client: Client) -> list[bytes]:
+        sampling = asyncio.create_task(find_busiest(client, b"", 0.3))
+        while not sampling.done():
+            await read_revision(client, client.endpoints[0])
+            await client.kv.put(b"/sampled/key", b"")
+        return [one.name for one in without_health_checks(await sampling)]
+
+    assert site.etcd.call(sample) == [b"/sampled/"]

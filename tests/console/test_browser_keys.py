@@ -366,6 +366,10 @@ def test_search_can_be_cancelled_and_leases_count_down(site: Site, tab: Tab) -> 
     tab.click("Leases", "link")
     tab.sees("tr", re.compile(rf"{lease:016x}2\d min \d+ s30 min 0 s/leased"))
     tab.lists(".links [aria-current]", ["Leases"])
+    tab.page.get_by_role("cell").get_by_role("link", name="/leased").focus()
+    site.etcd.call(lambda client: client.kv.put(b"/leased2", b"", lease=lease))
+    tab.sees("td a", "/leased2")
+    tab.lists("td a:focus", ["/leased"])
 
 
 def test_value_follows_through_outages_and_either_survivor_serves_stale_reads(tab: Tab) -> None:

@@ -5,7 +5,7 @@ from typing import Final
 
 CONTROL: Final = re.compile(r"[\x00-\x08\x0b\x0c\x0e-\x1f\x7f-\x9f]")
 INVISIBLE: Final = re.compile(
-    rf"{CONTROL.pattern}|\r(?!\n)|[\u061c\u200e\u200f\u202a-\u202e\u2066-\u2069]"
+    rf"{CONTROL.pattern}|\r(?!\n)|[\u061c\u200b\u200e\u200f\u202a-\u202e\u2060\u2066-\u2069]"
 )
 
 

@@ -17,6 +17,7 @@ from kvorum.proto.rpc_pb2 import (
 REQUEST_TIMEOUT_S = 3.0
 """A member that does not respond within this time is unreachable."""
 POLL_S: Final = 0.02
+HEALTH_KEY: Final = b"\0"
 
 
 async def list_members(client: Client, endpoint: str) -> MemberListResponse:
@@ -29,7 +30,7 @@ async def list_members(client: Client, endpoint: str) -> MemberListResponse:
 
 async def read_revision(client: Client, endpoint: str, timeout_s: float = REQUEST_TIMEOUT_S) -> int:
     """Return the revision of a linearizable read."""
-    request = RangeRequest(key=b"\0", count_only=True)
+    request = RangeRequest(key=HEALTH_KEY, count_only=True)
     response = await client.transport.unary(RANGE, request, timeout_s=timeout_s, endpoint=endpoint)
     return response.header.revision
 

@@ -193,7 +193,9 @@ const busiest = ({ rows, seconds, writes_only }) => [
     `Sampled for ${seconds} s, `,
     ago(0),
     ". In the ranking, 10 kB count as one request.",
-    writes_only && " Stock etcd reports no reads and no clients.",
+    writes_only
+      ? " Stock etcd reports no reads and no clients."
+      : " The row of this console's machine includes its checks of the members' health.",
   ),
 ];
 

@@ -104,8 +104,11 @@ function search({ prefix = "", text, values, ignore_case, fast }, signal) {
 export function leasesPane({ first }, signal) {
   const body = h("div", h("p.loading", { role: "status" }, "Loading…"));
   const refresh = async (running) => {
-    if (!body.contains(document.activeElement))
-      fill(body, leases(await read("leases", { first }, running)));
+    const found = await read("leases", { first }, running);
+    const focused = body.contains(document.activeElement) && document.activeElement.href;
+    fill(body, leases(found));
+    const link = [...body.querySelectorAll("a")].find((one) => one.href === focused);
+    link?.focus({ preventScroll: true });
   };
   poll(signal, refresh, {
     pauseMs: LEASES_POLL_MS,
