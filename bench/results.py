@@ -5,6 +5,7 @@ import math
 import statistics
 from collections.abc import Iterable, Sequence
 from dataclasses import asdict, dataclass, field, replace
+from operator import truediv
 from pathlib import Path
 
 from bench.ratios import Ratio, median_ratio, number
@@ -74,10 +75,12 @@ class Result:
         return ratio
 
     def quotient(self, server: str, baseline: str, figure: str) -> float | None:
-        """Return the ratio of the only round."""
-        (own,), (other,) = self.values(server, figure), self.values(baseline, figure)
-        is_known = all(isinstance(one, float) and 0 < one < math.inf for one in (own, other))
-        return own / other if is_known and server != baseline else None
+        """Return the median of the rounds' ratios, also if they are too few for an interval."""
+        own, other = self.values(server, figure), self.values(baseline, figure)
+        is_known = all(isinstance(one, float) and 0 < one < math.inf for one in own + other)
+        if not is_known or server == baseline:
+            return None
+        return statistics.median(map(truediv, own, other))
 
     def table(self, figures: Sequence[str] = (), *, with_quotients: bool = True) -> str:
         """Return each server's values, and its ratios to the first server that has the figure."""
@@ -93,7 +96,7 @@ class Result:
             ratios = [self.ratio(name, *pair) for pair in pairs]
             if any(ratios):
                 columns.append(["ratio (95% CI)", *(str(ratio or "") for ratio in ratios)])
-            elif with_quotients and len(self.rounds) == 1:
+            elif with_quotients:
                 quotients = [self.quotient(name, *pair) for pair in pairs]
                 if any(quotients):
                     columns.append(["ratio", *(number(one) if one else "" for one in quotients)])

@@ -21,9 +21,9 @@ from bench.figures.runs import (
     ARCHIVE,
     PREVIOUS,
     PURE,
-    REGRESSION_RUNS,
     RESULTS,
     RUNS,
+    SOLO_RUNS,
     STOCK,
     UNTIMED_RUNS,
     is_measured,
@@ -60,7 +60,7 @@ def checked_programs(chosen: argparse.Namespace, parser: argparse.ArgumentParser
 def measure(name: str, programs: dict[str, str], rounds: int | None) -> Result | None:
     """Run a benchmark. Only if it succeeds is its result file replaced, and its result returned."""
     module, *words = (word.format_map(programs) for word in shlex.split(RUNS[name]))
-    if PREVIOUS in programs and name in REGRESSION_RUNS:
+    if PREVIOUS in programs and name not in SOLO_RUNS:
         words.append(f"{PREVIOUS}={programs[PREVIOUS]}")
     if rounds:
         words.append(f"--rounds={rounds}")

@@ -13,10 +13,11 @@ RUNS = {
     "production": f"production --rounds 9 --saturated-turns 3 {_TWO}",
     "etcdctl": f"etcdctl {_TWO}",
     "first-start": f"first_start --rounds 6 {_TWO}",
-    "relist": f"relist --rounds 1 {_TWO}",
+    "relist": f"relist --rounds 3 {_TWO}",
     "survey": "survey --mean archive={archive}",
+    "renewals": f"crowd --rounds 3 --rows renewals {_TWO}",
     "overload": f"crowd --rounds 1 --rows overload,flood {_TWO}",
-    "crowd": f"crowd --rounds 1 --rows failover,restart,pause,lock,renewals {_TWO}",
+    "crowd": f"crowd --rounds 1 --rows failover,restart,pause,lock {_TWO}",
     "pure": f"{_SHORT} --loads 96 'stock 3.6' pure={{pure}}",
     "slow-fsync": f"{_SHORT} --loads 96@500,96 --fsync-ms 10 {_TWO}",
     "single": "run --stock {stock} --quick --tls --jobs put1,put100,get,handshake",
@@ -28,8 +29,8 @@ RUNS = {
 }
 """A module of `bench`, and its arguments. The most important come first."""
 README_RUNS = ("production", "etcdctl")
-REGRESSION_RUNS = {"crowd", "overload"}
-"""The runs that also measure the previous release, if it is given, to report regressions."""
+SOLO_RUNS = {"survey", "single", "pure"}
+"""They take no further server. The others also measure the previous release, if it is given."""
 UNTIMED_RUNS = {"size"}
 """They need no idle machine."""
 

@@ -55,14 +55,15 @@ ROWS = {
     "etcdctl": "^(?!kvorum).*time",
     "pure": _VARIANT,
     "slow-fsync": _VARIANT,
-    "crowd": "all served|turns/s|leases (lost|neither)|renewals/s|restart: (CPU of the mem|peak)",
+    "crowd": "all served|turns/s|leases (lost|neither)|restart: (CPU of the mem|peak)",
+    "renewals": "renewals/s",
     "overload": "capacity,|served /|applied after|leases (lost|neither)",
     "relist": "time|memory|renewal",
     "single": r"put1: p50|^(?!put1:).*/s$",
 }
 """By run: a pattern for the figures in its table. The other runs show all."""
-STEADY_RUNS = {"relist", "size"}
-"""Their figures are sums of much work, or seeded, so that a single round's ratio is shown."""
+STEADY_RUNS = {"relist", "renewals", "size"}
+"""Their figures are sums of much work, or seeded, so a ratio is shown without an interval."""
 SURVEY_ROWS = 12
 CAPACITY_SHARE, WRITE_SHARE = 0.4, 0.6
 KUBERNETES_SPACE = {500: ("1.5 GB", "4 GiB"), 2000: ("2.1 GB", "6 GiB"), 5000: ("3.3 GB", "8 GiB")}
@@ -178,6 +179,8 @@ def of_run(name: str, page: Path) -> str:
     else:
         table = result.table(shown_figures(name), with_quotients=is_steady)
     rounds = f"Medians of {len(result.rounds)} rounds" if result.rounds[1:] else "One round"
+    if name == "survey":  # its file has only the medians
+        rounds = "Medians of each cell's rounds, mostly three"
     link = os.path.relpath(RESULTS / f"{name}.json", page.parent)
     source = f"[{rounds}]({link}), on {cpu_of(result)}."
     return f"{in_words(table)}\n\n{source} To renew: `make figures RUNS={name}`"

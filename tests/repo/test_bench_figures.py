@@ -152,6 +152,11 @@ def test_single_round_has_a_ratio_without_an_interval():
     assert result_of(stock=[math.inf], mine=[4.0]).table().endswith("| over 50 | 4.00 |")
 
 
+def test_three_rounds_have_the_median_of_their_ratios():
+    result = result_of(stock=[10.0, 20.0, 40.0], mine=[9.0, 2.0, 20.0])
+    assert result.table().endswith("| time, s | 20.0 | 9.00 | 0.50 |")
+
+
 def test_run_of_another_release_or_without_a_result_is_to_be_renewed(tmp_path, monkeypatch):
     monkeypatch.setattr(runs, "RESULTS", tmp_path)
     Result({ARCHIVE: f"Kvorum {__version__}, compiled"}).write(tmp_path / "crowd.json")
