@@ -87,6 +87,7 @@ def messages(path: Path) -> list[str]:
     texts = []
     for node in ast.walk(tree):
         if isinstance(node, ast.JoinedStr):
+            skipped.update(node.values)
             parts = [
                 str(one.value) if isinstance(one, ast.Constant) else "1" for one in node.values
             ]
