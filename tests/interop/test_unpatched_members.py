@@ -6,7 +6,7 @@ from types import SimpleNamespace
 import pytest
 
 from kvorum.ops.http_probes import probe_member
-from kvorum.ops.unpatched_members import STRICT_METRIC, find_leaking
+from kvorum.ops.unpatched_members import find_leaking
 from tests.support.cluster import command_of, start_cluster, start_member
 from tests.support.ops_cli import kvorum
 from tests.support.random_requests import PASSWORD, Connection, Refused
@@ -77,7 +77,7 @@ def test_write_that_unpatched_stock_acknowledges_is_denied_logged_and_counted():
             member.call("Txn", member.login("app"), success=FORBIDDEN)
         assert (has_secret(stock), has_secret(ours)) == (True, False)
         cluster.wait_log(1, DENIAL)
-        assert probe_member(ours.client_url, None).values[STRICT_METRIC] == 1
+        assert probe_member(ours.client_url, None).values["kvorum_auth_strict_denials_total"] == 1
 
 
 def test_denied_write_in_the_wal_of_0_4_0_is_not_replayed():
@@ -91,7 +91,6 @@ def test_denied_write_in_the_wal_of_0_4_0_is_not_replayed():
         cluster.restart(1)
         with Connection(stock) as member:
             member.enable_auth(GRANTS)
-            assert named_by_doctor(stock) == [("m2", "Kvorum up to 0.4.0")]
             with pytest.raises(Refused, match="permission denied"):
                 member.call("Txn", member.login("app"), success=FORBIDDEN)
         assert has_secret(ours)

@@ -8,10 +8,8 @@ from kvorum.ops.upgrade.target import Target
 from kvorum.proto.versions import Version
 from tests.runbook.test_migrate_command import back_to, migrate
 from tests.support.cluster import start_cluster
-from tests.support.forking import NEW_PROCESS
 from tests.support.interop.v2 import v2
 from tests.support.ops_cli import REFUSED, kvorum
-from tests.support.releases import LAST_WITH_LMDB
 
 
 def problems_from_afar(member):
@@ -28,15 +26,6 @@ def check_refusal(cluster, text):
     assert text in problem
 
 
-def test_member_with_lmdb_is_refused_until_it_has_converted():
-    with start_cluster(["kvorum3.5"], env=LAST_WITH_LMDB.extract().variables) as cluster:
-        check_refusal(cluster, "it runs Kvorum 0.8.0 or older")
-        cluster.members[0].env = NEW_PROCESS
-        cluster.restart(0)
-        assert kvorum(*migrate(cluster, *back_to("3.5"), "--dry-run")).returncode == 0
-        assert not problems_from_afar(cluster.members[0])
-
-
 @pytest.mark.extended
 def test_member_that_lacks_v2_data_is_refused_until_that_is_deleted():
     with start_cluster(
@@ -50,7 +39,7 @@ def test_member_that_lacks_v2_data_is_refused_until_that_is_deleted():
         assert not problems_from_afar(cluster.members[0])
 
 
-@pytest.mark.parametrize(("minor", "blocks"), [(5, True), (6, False)])
+@pytest.mark.parametrize(("minor", "blocks"), [(5, [True]), (6, [])])
 def test_member_out_of_sight_blocks_where_v2_data_can_exist(minor, blocks):
-    (finding,) = check_way_back("m1", Target(Version(3, minor)), HttpProbe(), None)
-    assert finding.blocks == blocks
+    findings = check_way_back("m1", Target(Version(3, minor)), HttpProbe(), None)
+    assert [finding.blocks for finding in findings] == blocks

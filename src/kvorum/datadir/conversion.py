@@ -18,16 +18,9 @@ from kvorum.storage.backend import LOCK_WAIT_S
 from kvorum.storage.dirlock import FileLock
 from kvorum.storage.files import Progress
 from kvorum.storage.lmdb import is_lmdb
-from kvorum.storage.lmdb.conversion import SPARE_BYTES, convert
+from kvorum.storage.lmdb.conversion import convert
 
 LOG_INTERVAL_S: Final = 1.0
-SIZE_FACTOR: Final = 1.25
-"""The most by which the bbolt file exceeds LMDB's pages in use."""
-
-
-def space_needed(size_in_use_bytes: int) -> int:
-    """Return the free disk space that suffices to convert a database with this size in use."""
-    return int(size_in_use_bytes * SIZE_FACTOR) + SPARE_BYTES
 
 
 def convert_old_data(

@@ -1,9 +1,9 @@
-"""Finds the members that apply transactions which RBAC forbids.
+"""Finds the stock members that apply transactions which RBAC forbids.
 
 Stock etcd authorizes a write only when it applies it. Before the fixes of CVE-2026-33343 and
 CVE-2026-44283 it overlooked nested transactions, and the lease and `prev_kv` of a put in a
-transaction. Kvorum up to 0.4.0 did the same below cluster version 3.6. Such an *unpatched* member
-applies an entry that a strict one denies, so the two diverge.
+transaction. Such an *unpatched* member applies an entry that a strict one denies, so the two
+diverge.
 
 Later releases of stock still let a user read beyond its permissions, which makes nothing diverge.
 
@@ -25,7 +25,7 @@ from kvorum.errors import (
 )
 from kvorum.ops.cluster_status import ClusterView, MemberView
 from kvorum.ops.http_probes import HttpProbe
-from kvorum.ops.implementation import KVORUM, STOCK, implementation_of
+from kvorum.ops.implementation import STOCK, implementation_of
 from kvorum.ops.verify.inventory import READ_S_MAX, has_auth_status
 from kvorum.proto.rpc_pb2 import AuthenticateRequest
 from kvorum.proto.versions import Version, parse_version
@@ -41,16 +41,12 @@ DIVERGES: Final = (
     " (CVE-2026-33343, CVE-2026-44283)"
 )
 LEAKS: Final = "lets a user who may read one key read all keys after it (etcd PR 22867)"
-KVORUM_ALWAYS_STRICT_SINCE: Final = Version(3, 6)
-STRICT_METRIC: Final = "kvorum_auth_strict_denials_total"
-"""Only the strict releases of Kvorum have it. The version in Status is the emulated one."""
 
 
 class Unpatched(NamedTuple):
     """A member, or a binary, that is unpatched or may be."""
 
     label: str
-    implementation: str
     release: str
     fixed_in: str
     doubt: str = ""
@@ -75,7 +71,7 @@ def patched_release(version: Version, firsts: Sequence[Version] = PATCHED) -> Ve
 
 def unpatched_stock(label: str, version: Version) -> list[Unpatched]:
     patched = patched_release(version)
-    return [Unpatched(label, STOCK, f"etcd {version}", f"etcd {patched}")] if patched else []
+    return [Unpatched(label, f"etcd {version}", f"etcd {patched}")] if patched else []
 
 
 async def find_unpatched(
@@ -84,8 +80,8 @@ async def find_unpatched(
     """Return the unpatched ones among the members in `probes`, whatever the cluster's users."""
     found = []
     for member in view.members:
-        if member.id in probes and STRICT_METRIC not in probes[member.id].values:
-            found += await _classify(client, view, member, probes[member.id].metrics)
+        if member.id in probes:
+            found += await _classify(client, member, probes[member.id].metrics)
     return found
 
 
@@ -98,25 +94,18 @@ def find_leaking(view: ClusterView, probes: Mapping[int, HttpProbe]) -> list[Unp
             version = parse_version(member.status.version)
             if fixed := patched_release(version, READS_PATCHED):
                 releases = f"etcd {version}", f"etcd {fixed}"
-                found.append(Unpatched(member.label, STOCK, *releases, flaw=LEAKS))
+                found.append(Unpatched(member.label, *releases, flaw=LEAKS))
     return found
 
 
-async def _classify(
-    client: Client, view: ClusterView, member: MemberView, metrics: str
-) -> list[Unpatched]:
+async def _classify(client: Client, member: MemberView, metrics: str) -> list[Unpatched]:
     assert member.status is not None
     if_stock = unpatched_stock(member.label, parse_version(member.status.version))
-    if_kvorum = []
-    if view.oldest_version < KVORUM_ALWAYS_STRICT_SINCE:
-        if_kvorum = [Unpatched(member.label, KVORUM, "Kvorum up to 0.4.0", "Kvorum 0.5.0")]
     if metrics:
-        return if_kvorum if "\nkvorum_" in metrics else if_stock
-    implementation = await implementation_of(client, member.endpoint)
-    if implementation == STOCK:
-        return if_stock
-    possible = if_kvorum if implementation == KVORUM else if_stock + if_kvorum
-    return [one._replace(doubt="its release is unknown without its metrics") for one in possible]
+        return [] if "\nkvorum_" in metrics else if_stock
+    if implementation := await implementation_of(client, member.endpoint):
+        return if_stock if implementation == STOCK else []
+    return [one._replace(doubt="its release is unknown without its metrics") for one in if_stock]
 
 
 async def exposed(client: Client, view: ClusterView, unpatched: list[Unpatched]) -> list[Unpatched]:

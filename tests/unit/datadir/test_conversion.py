@@ -8,7 +8,7 @@ from types import SimpleNamespace
 import pytest
 
 from kvorum.datadir import conversion
-from kvorum.datadir.conversion import convert_old_data, space_needed
+from kvorum.datadir.conversion import convert_old_data
 from kvorum.errors import ConfigError, CorruptionError
 from kvorum.logs.logger import NO_LOG, Event, Level, Logger
 from kvorum.storage import logout_file
@@ -102,7 +102,7 @@ def test_conversion_killed_at_any_call_completes_later(old: Path, tmp_path: Path
 def test_conversion_is_dense_and_needs_no_more_than_predicted(snap_dir: Path, size: int) -> None:
     rows = [(revision_key(number, 0), bytes(size)) for number in range(1_000_000 // (size + 100))]
     database = write_old(snap_dir / "db", {b"key": rows})
-    needed = space_needed(database.stat().st_size) - SPARE_BYTES
+    needed = 1.25 * database.stat().st_size  # the changelog's figure
     convert_old_data(snap_dir, NO_LOG)
     assert database.stat().st_size <= min(needed, 1.15 * len(rows) * (size + 33))
 
@@ -115,7 +115,7 @@ def test_conversion_without_space_changes_nothing(
     with pytest.raises(ConfigError, match="needs 17 MiB and 16 MiB are free; nothing was changed"):
         convert_old_data(old.parent, NO_LOG)
     assert files(old.parent) == before
-    free = space_needed(old.stat().st_size)
+    free = SPARE_BYTES + 2 * old.stat().st_size
     with no_file_above(9000), pytest.raises(ConfigError, match=r"too large.*free disk space"):
         convert_old_data(old.parent, NO_LOG)
     assert files(old.parent) == before

@@ -10,8 +10,7 @@ import pytest
 from kvorum.ops.upgrade import restart_safety
 from kvorum.ops.upgrade.process_lookup import find_process, read_mounts
 from kvorum.ops.upgrade.restart_safety import (
-    Need,
-    check_disk_space,
+    check_backup_space,
     check_restart,
     ephemeral_mount,
 )
@@ -124,14 +123,12 @@ def test_storage_that_a_restart_discards_is_recognized(path, kind, tmp_path):
     assert (kind in found, bool(found)) == (True, bool(kind))
 
 
-def test_disk_space_is_added_up_by_device(tmp_path):
-    (tmp_path / "a").mkdir()
-    size = shutil.disk_usage(tmp_path).free * 2 // 3
-    needs = [Need("--backup", tmp_path, size), Need("the conversion", tmp_path / "a", size)]
-    assert os.stat("/proc").st_dev != os.stat(tmp_path).st_dev
-    assert not list(check_disk_space([needs[0], Need("nothing", Path("/proc"), 0)]))
-    (finding,) = check_disk_space(needs)
-    assert "for --backup and" in finding.remediation
+def test_backup_larger_than_the_free_space_blocks(tmp_path):
+    free = shutil.disk_usage(tmp_path).free
+    assert not list(check_backup_space(tmp_path, free // 2))
+    (finding,) = check_backup_space(tmp_path, free * 2)
+    assert finding.blocks
+    assert "for --backup" in finding.remediation
 
 
 def test_member_whose_data_directory_was_deleted_is_found_and_blocks(tmp_path):

@@ -12,7 +12,6 @@ from kvorum.ops.errors import OperationError
 from kvorum.ops.implementation import KVORUM
 from kvorum.ops.static_pod import StaticPod, find_copies
 from kvorum.ops.upgrade import runtime
-from kvorum.ops.upgrade.conversion_space import check_conversion_space
 from kvorum.ops.upgrade.image import is_kvorum_image
 from kvorum.ops.upgrade.kubeadm import CONFIG_MAP, Kubeadm, edit_by_hand
 from kvorum.ops.upgrade.process_lookup import find_process
@@ -38,14 +37,6 @@ async def check_node(client: Client, view: ClusterView, manifest: Path) -> list[
         text = f"could not check whether {CONFIG_MAP} names {pod.image}: {error}"
         findings.append(Finding(Severity.NOTE, Check.KUBEADM, _TARGET, "could not check", text))
     return findings
-
-
-def check_conversions(view: ClusterView) -> Findings:
-    """Yield a warning for each local member that may lack the space to convert its database."""
-    for found in check_conversion_space(view):
-        label, fix = found.member, f"{found.remediation}."
-        text = f"{label}: {found.problem}"
-        yield Finding(Severity.WARNING, Check.DISK_SPACE, label, "too little", text, fix)
 
 
 def check_copies(manifest: Path) -> Findings:

@@ -93,7 +93,7 @@ class Release(NamedTuple):
             "replaced": _format_numbers(record.replaced),
             "empty": _format_numbers(record.empty),
             "voters": _format_numbers(record.voters),
-            "has-peers": str(int(record.has_peers)),  # a Pod of 0.8.0 requires the key
+            "has-peers": str(int(record.has_peers)),  # a Pod of 0.10.0 would trust a stale 1
         }
         withdrawn = [_REQUEST] if record.recover_from is None else []
         version = record.version.rpartition("/")[2]

@@ -1,11 +1,8 @@
 """Finds what makes a restart dangerous, although the member runs well now."""
 
-import os
 import re
 import shutil
-from collections import defaultdict
-from collections.abc import Iterable, Iterator, Mapping, Sequence
-from dataclasses import dataclass
+from collections.abc import Iterator, Mapping, Sequence
 from pathlib import Path
 from typing import Final
 
@@ -155,27 +152,11 @@ def ephemeral_mount(mounts: Sequence[Mount], path: Path) -> str:
     return next((text for mark, text in _EPHEMERAL.items() if mark in str(mount.root)), "")
 
 
-@dataclass(frozen=True, slots=True)
-class Need:
-    """Disk space that a run will use."""
-
-    purpose: str
-    directory: Path
-    size_bytes: int
-
-
-def check_disk_space(needs: Iterable[Need]) -> Iterator[PreflightFinding]:
-    """Yield a finding for each device that lacks the sum of its needs."""
-    by_device: dict[int, list[Need]] = defaultdict(list)
-    for need in needs:
-        by_device[os.stat(need.directory).st_dev].append(need)
-    for shared in by_device.values():
-        free = shutil.disk_usage(shared[0].directory).free
-        if free < sum(need.size_bytes for need in shared):
-            problem = f"{shared[0].directory} has {format_size(free)} of free disk space"
-            parts = " and ".join(
-                f"{format_size(one.size_bytes)} for {one.purpose}" for one in shared
-            )
-            yield PreflightFinding(
-                "", problem, f"That file system needs {parts}. Free some space there"
-            )
+def check_backup_space(directory: Path, size_bytes: int) -> Iterator[PreflightFinding]:
+    """Yield a finding if the snapshot of --backup does not fit into its directory."""
+    if (free := shutil.disk_usage(directory).free) < size_bytes:
+        yield PreflightFinding(
+            "",
+            f"{directory} has {format_size(free)} of free disk space",
+            f"That file system needs {format_size(size_bytes)} for --backup. Free some space there",
+        )

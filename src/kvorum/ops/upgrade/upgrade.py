@@ -7,7 +7,6 @@ from kvorum.ops.cluster_status import ClusterView, MemberView
 from kvorum.ops.command_line import is_kvorum
 from kvorum.ops.invocation import Invocation
 from kvorum.ops.journal import Journal
-from kvorum.ops.upgrade.conversion_space import check_conversion_space
 from kvorum.ops.upgrade.preflight import (
     PreflightFinding,
     check_upgrade,
@@ -37,7 +36,6 @@ async def upgrade_findings(
     for member in (member for member in view.members if member.status):
         process = find_process(view.id, member.id)
         findings += check_release(member, command_lines[member.id], process)
-    findings += check_conversion_space(view)
     return findings + named("v2-data", check_v2_data(view, version, command_lines))
 
 
