@@ -31,7 +31,7 @@ NAMES = {"stock": "stock etcd", "kvorum": "Kvorum"}
 RIGGED = """
 from itertools import accumulate, chain, repeat
 from kvorum.cli.kvorum import main
-from kvorum.ops import observer
+from kvorum.console import observer
 from kvorum.ops.keys import throttle as t
 t.BURST_KEYS, t.KEYS_PER_S, t.WRITES_PER_S, t.QUIET_S = 0, 0.001, 0, 1e9
 observer.unix_ms = accumulate(chain([10**12, 2000, 60_000], repeat(2000))).__next__

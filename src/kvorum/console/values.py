@@ -4,10 +4,10 @@ import re
 from functools import cached_property
 from typing import Any
 
+from kvorum.console.json_yaml import json_as_yaml
 from kvorum.ops.deploy.pods import as_yaml
 from kvorum.ops.exact_json import read_json
 from kvorum.ops.invisible import CONTROL, visible
-from kvorum.ops.json_yaml import json_as_yaml
 from kvorum.ops.keys.kubernetes import decode, is_object, is_secret, to_serializable
 from kvorum.proto.kv_pb2 import KeyValue
 

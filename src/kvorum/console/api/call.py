@@ -14,13 +14,13 @@ from weakref import WeakKeyDictionary
 from kvorum.client import Client, TlsOptions
 from kvorum.console.attempts import Attempts
 from kvorum.console.mismatches import Mismatches
+from kvorum.console.observer import Observer
 from kvorum.errors import ConfigError
 from kvorum.ops.backup.stores.store import Store
 from kvorum.ops.keys.browse import REVISION_MAX, Browser, intersect, readable_ranges
 from kvorum.ops.keys.measurement import Measurement, Measurements
 from kvorum.ops.keys.names import parse_key
 from kvorum.ops.keys.pager import Range
-from kvorum.ops.observer import Observer
 from kvorum.ops.printed_commands import PrintedCommands
 from kvorum.proto.kv_pb2 import KeyValue
 from kvorum.proto.ranges import from_key_range, prefix_range

@@ -10,12 +10,12 @@ from kvorum.cli.kvorum.runner import Operation, connection_flags, run_operation
 from kvorum.cli.shared.cobra import Context, flag
 from kvorum.cli.shared.interrupts import interrupt_event
 from kvorum.cli.shared.pflag import BOOL, PATH, STRING
+from kvorum.console.observer import Observer
 from kvorum.errors import ConfigError, WireError
 from kvorum.ops.backup.stores.errors import install_hint
 from kvorum.ops.backup.stores.store import open_store
 from kvorum.ops.connection_errors import is_outage, reason_of
 from kvorum.ops.keys.browse import Browser
-from kvorum.ops.observer import Observer
 lazy from kvorum.console.api.call import Console
 lazy from kvorum.console.server import plan_listener, serve
 lazy from kvorum.tls.pem import read_chain

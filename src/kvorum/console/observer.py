@@ -14,6 +14,7 @@ from kvorum.errors import KvorumError
 from kvorum.ops.cluster_status import (
     REFUSED_S,
     ClusterView,
+    ConnectionRefusal,
     MemberView,
     fetch_cluster_status,
     fetch_status,
@@ -100,12 +101,17 @@ class Observer:
         """
         client = self._client
         others = [url for url in self._member_urls if url not in client.endpoints]
-        error = await _find_silence(client)
-        if error and others:
+        reasons = await _find_silence(client)
+        if reasons and others:
+            errors = (
+                f"the console's endpoint {url} does not respond: {reason}"
+                for url, reason in reasons.items()
+            )
             async with client.at(*others) as beyond:
-                yield beyond, error
+                yield beyond, "; ".join(sorted(errors))
             return
-        if "refused" in error:  # raises now what a poll would raise after its timeout
+        if any(isinstance(reason, ConnectionRefusal) for reason in reasons.values()):
+            # This raises now what a poll would raise after its timeout.
             await client.cluster.member_list(linearizable=False, timeout_s=REFUSED_S)
         yield client, ""
 
@@ -144,17 +150,17 @@ class Observer:
         return probe, await implementation_of(self._client, member.endpoint)
 
 
-async def _find_silence(client: Client) -> str:
-    """Return why no endpoint responds; empty as soon as one does."""
+async def _find_silence(client: Client) -> dict[str, str]:
+    """Return why each endpoint does not respond; nothing as soon as one does."""
     tasks = [asyncio.create_task(fetch_status(client, url)) for url in client.endpoints]
-    errors = []
+    reasons = {}
     try:
         for completed in asyncio.as_completed(tasks):
             url, response = await completed
             if not isinstance(response, str):
-                return ""
-            errors.append(f"the console's endpoint {url} does not respond: {response}")
+                return {}
+            reasons[url] = response
     finally:
         for task in tasks:
             task.cancel()
-    return "; ".join(sorted(errors))
+    return reasons

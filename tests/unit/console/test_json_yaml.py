@@ -5,7 +5,7 @@ from random import Random
 
 import yaml
 
-from kvorum.ops.json_yaml import json_as_yaml
+from kvorum.console.json_yaml import json_as_yaml
 from tests.support.seeds import seeds
 
 PIECES = (*"ab /:#-|'\"\\\n\n\t\x85\u2028é😀", "no", "null", "1e3", "0x1", "~", "k" * 1100)
