@@ -200,7 +200,8 @@ def test_only_probes_take_an_unreachable_path_for_a_missing_one() -> None:
 
     def probes(path: Path) -> set[str]:
         text = path.read_text()
-        return {method for method in methods if f".{method}()" in text}
+        uses = r"\.{0}\(\)|(\(Path|thread\(\w+)\.{0}\b"  # called, or passed as a function
+        return {method for method in methods if re.search(uses.format(method), text)}
 
     assert violations(probes).keys() == {
         # other users' processes, and optional files
@@ -214,6 +215,8 @@ def test_only_probes_take_an_unreachable_path_for_a_missing_one() -> None:
         "ops/upgrade/restart_safety.py",
         "ops/upgrade/settings.py",
         "tls/blocks.py",
+        # an unreachable directory is reported as one that is not writable
+        "ops/recovery/restore.py",
         # the error is reported when the file is opened
         "cli/etcd/grpc_proxy.py",
         "cli/etcdctl/commands/snapshot_file.py",

@@ -33,6 +33,7 @@ from kvorum.ops.errors import OperationError, RefusedError
 from kvorum.ops.keys.pager import PAGE_KEYS, Range
 from kvorum.ops.keys.reader import oldest_revision
 from kvorum.ops.recovery.reading import verify_file
+from kvorum.presence import is_regular_file
 from kvorum.proto.kv_pb2 import KeyValue
 from kvorum.proto.ranges import prefix_range
 from kvorum.storage.buckets import KEY, MEMBERS, member_key
@@ -67,9 +68,9 @@ async def open_archive(
         RefusedError: it is another cluster's, or damaged.
         ConfigError: it is no store or snapshot, or lacks the lineage.
     """
-    path = Path(request.store.removeprefix("file://"))
-    if await to_daemon_thread(path.is_file):
-        archive, is_confirmed = await _open_file(client, path, request, checks), False
+    name = request.store.removeprefix("file://")
+    if "://" not in name and await to_daemon_thread(is_regular_file, Path(name)):
+        archive, is_confirmed = await _open_file(client, Path(name), request, checks), False
     else:
         archive, is_confirmed = await _open_store(client, request, checks)
     with archive:
