@@ -42,6 +42,11 @@ def kubeadm_keys(image: str) -> dict[str, str]:
     return dict(zip(KUBEADM_KEYS, (repository, tag), strict=True))
 
 
+def is_kubeadm_etcd_image(image: str) -> bool:
+    """Return whether kubeadm can start etcd from an image of this name."""
+    return bool(kubeadm_keys(image))
+
+
 def tag_of(image: str) -> str:
     return image.partition("@")[0].rpartition("/")[2].partition(":")[2]
 

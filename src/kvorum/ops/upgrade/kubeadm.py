@@ -23,7 +23,13 @@ from kvorum.client import Client
 from kvorum.errors import ConfigError, WireError
 from kvorum.ops.cluster_status import ClusterView
 from kvorum.ops.command_line import is_kvorum
-from kvorum.ops.deploy.image_names import KUBEADM_KEYS, KUBEADM_RULE, kubeadm_keys, tag_of
+from kvorum.ops.deploy.image_names import (
+    KUBEADM_KEYS,
+    KUBEADM_RULE,
+    is_kubeadm_etcd_image,
+    kubeadm_keys,
+    tag_of,
+)
 from kvorum.ops.deploy.pods import as_yaml
 from kvorum.ops.documents import parse_object
 from kvorum.ops.errors import OperationError, ProgressCallback
@@ -92,7 +98,7 @@ class Configuration:
             with suppress(OperationError):
                 args = ("config", "images", "list", f"--kubernetes-version={version}")
                 images = run_tool(KUBEADM, *args, timeout_s=COMMAND_S_MAX)
-                return next(filter(kubeadm_keys, images.split()), "")
+                return next(filter(is_kubeadm_etcd_image, images.split()), "")
         return ""
 
 
@@ -172,7 +178,7 @@ class Kubeadm:
             findings.append(Unchecked("", f"{CONFIG_MAP} cannot be read: {error}", remedy))
         if old and old.local is None:
             return None
-        if not kubeadm_keys(image):
+        if not is_kubeadm_etcd_image(image):
             problem = f"`kubeadm upgrade` cannot use the name {image}"
             return "", [PreflightFinding("", problem, f"Name the image {KUBEADM_RULE}")]
         if old is None:
@@ -211,7 +217,7 @@ async def tell_kubeadm(
             old = await asyncio.to_thread(node.read)
             if old.local is None:
                 return None
-            if not kubeadm_keys(node.pod.image):
+            if not is_kubeadm_etcd_image(node.pod.image):
                 raise OperationError(
                     f"kubeadm cannot name {node.pod.image} in its configuration; name the image"
                     f" {KUBEADM_RULE}"

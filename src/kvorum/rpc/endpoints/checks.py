@@ -96,15 +96,15 @@ class Checks:
             except KvorumError as failure:
                 succeeded = False
                 lines.append(f"[-]{name} failed: {getattr(failure, 'message', failure)}\n")
-                self._note(kind, name, good=False)
+                self._record_result(kind, name, has_passed=False)
             else:
                 lines.append(f"[+]{name} ok\n")
-                self._note(kind, name, good=True)
+                self._record_result(kind, name, has_passed=True)
         return succeeded, "".join(lines)
 
-    def _note(self, kind: str, name: str, *, good: bool) -> None:
-        self._last[name, kind] = int(good)
-        key = (name, "success" if good else "error", kind)
+    def _record_result(self, kind: str, name: str, *, has_passed: bool) -> None:
+        self._last[name, kind] = int(has_passed)
+        key = (name, "success" if has_passed else "error", kind)
         self._counts[key] = self._counts.get(key, 0) + 1
 
     def values(self) -> Values:

@@ -108,27 +108,29 @@ def read_message(kind: Any, value: Any, *, names_before_35: bool = False) -> Any
     return message
 
 
-def _fill(message: Any, value: Any, old: bool) -> None:
+def _fill(message: Any, value: Any, names_before_35: bool) -> None:
     if type(value) is not dict:
         raise _mismatch(value, _OBJECT)
-    for name, json_name, field, reader in _fields(message.DESCRIPTOR, old):
+    for name, json_name, field, reader in _fields(message.DESCRIPTOR, names_before_35):
         field_value = value.get(json_name, value) if json_name != name else value
         if field_value is value:
             field_value = value.get(name)
         if field_value is None:
             continue
         if field.is_repeated:
-            _fill_list(getattr(message, name), field, reader, field_value, old)
+            _fill_list(getattr(message, name), field, reader, field_value, names_before_35)
         elif field.message_type is not None:
             # Setting this field clears an earlier field of the same oneof.
             part = getattr(message, name)
             part.SetInParent()
-            _fill(part, field_value, old)
+            _fill(part, field_value, names_before_35)
         else:
             setattr(message, name, reader(field_value))
 
 
-def _fill_list(target: Any, field: FieldDescriptor, reader: Reader, items: Any, old: bool) -> None:
+def _fill_list(
+    target: Any, field: FieldDescriptor, reader: Reader, items: Any, names_before_35: bool
+) -> None:
     if type(items) is not list:
         raise _mismatch(items, _LIST)
     if field.message_type is None:
@@ -137,19 +139,22 @@ def _fill_list(target: Any, field: FieldDescriptor, reader: Reader, items: Any, 
     for item in items:
         part = target.add()
         if item is not None:
-            _fill(part, item, old)
+            _fill(part, item, names_before_35)
 
 
 @cache
-def _fields(message: Descriptor, old: bool) -> tuple[tuple[str, str, FieldDescriptor, Reader], ...]:
+def _fields(
+    message: Descriptor, names_before_35: bool
+) -> tuple[tuple[str, str, FieldDescriptor, Reader], ...]:
     return tuple(
-        (field.name, field.json_name, field, _reader(field, old)) for field in message.fields
+        (field.name, field.json_name, field, _reader(field, names_before_35))
+        for field in message.fields
     )
 
 
-def _reader(field: FieldDescriptor, old: bool) -> Reader:
+def _reader(field: FieldDescriptor, names_before_35: bool) -> Reader:
     if field.enum_type is not None:
-        return _enum_reader(field.enum_type, old)
+        return _enum_reader(field.enum_type, names_before_35)
     return _READERS.get(field.type, _read_nothing)
 
 
@@ -187,14 +192,14 @@ def _unquoted(text: str) -> Any:
     return value
 
 
-def _enum_reader(enum: EnumDescriptor, old: bool) -> Reader:
+def _enum_reader(enum: EnumDescriptor, names_before_35: bool) -> Reader:
     # Protobuf's own mapping ends a name at a NUL, and fails on a lone surrogate.
     numbers = {value.name: int(value.number) for value in enum.values}
     go_name = enum.full_name
-    if old and enum.containing_type is not None:
+    if names_before_35 and enum.containing_type is not None:
         go_name = f"{enum.containing_type.full_name}_{enum.name}"
     read_number = _integer_reader(
-        go_name if old else "protoreflect.EnumNumber", -(2**31), 2**31 - 1
+        go_name if names_before_35 else "protoreflect.EnumNumber", -(2**31), 2**31 - 1
     )
 
     def read(value: Any) -> int:
@@ -203,7 +208,7 @@ def _enum_reader(enum: EnumDescriptor, old: bool) -> Reader:
         known = numbers.get(value)
         if known is None:
             # Newer versions include the JSON quotes in the quoted text.
-            shown = quote(value if old else f'"{value}"')
+            shown = quote(value if names_before_35 else f'"{value}"')
             raise JsonError(f"unknown value {shown} for enum {go_name}")
         return known
 

@@ -25,7 +25,12 @@ from kvorum.ops.deploy.containerfile import (
     archive_containerfile_text,
     containerfile_text,
 )
-from kvorum.ops.deploy.image_names import kubeadm_keys, release_image_name, tag_of, version_in
+from kvorum.ops.deploy.image_names import (
+    is_kubeadm_etcd_image,
+    release_image_name,
+    tag_of,
+    version_in,
+)
 from kvorum.ops.deploy.member import MemberSpec, default_client_url, members_only, tls_flags
 from kvorum.ops.deploy.systemd import BIN, USER
 from kvorum.proto.versions import DEFAULT_SERVER_VERSION, EMULATED_MINORS, Version, server_version
@@ -112,7 +117,7 @@ def etcd_yaml(call: Context) -> None:
     version = version or DEFAULT_SERVER_VERSION
     if "image" not in call.flag_set.changed:
         image = release_image_name(version)
-    if not kubeadm_keys(image) or version_in(image) != version.cluster:
+    if not is_kubeadm_etcd_image(image) or version_in(image) != version.cluster:
         tag = tag_of(release_image_name(version))
         write_error(f"Warning: `kubeadm upgrade` needs an image named like REPOSITORY/etcd:{tag}\n")
     _emit_member_file(
