@@ -68,7 +68,6 @@ nav:
           - operate/damaged-member.md
           - operate/recover-quorum.md
           - operate/restore-cluster.md
-          - operate/restore-under-kubernetes.md
           - operate/rescue.md
       - Undo a mistake:
           - operate/undelete.md

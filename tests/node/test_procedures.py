@@ -192,7 +192,7 @@ def restore_to_a_revision(node):
     assert "kept" in before
     node.kubectl("delete secret password")
     wait_stored(node, "later")
-    dry_run, restore, *rest = commands("Restore a kubeadm cluster")
+    dry_run, restore, *rest = commands("Restore the etcd of a Kubernetes cluster")
     titles = {title.start(): title[1] for title in re.finditer(r"\*\*(\d)/7\.", PAGES)}
     steps: dict[str, list[Step]] = {}
     for step in rest:

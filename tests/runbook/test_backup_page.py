@@ -40,8 +40,6 @@ def test_backup_and_recovery_pages(operator: Operator) -> None:
         member.kill9()
         member.data_dir.rename(disks / member.name)
     restore_the_cluster(operator)
-    operator.open("operate/restore-under-kubernetes.md", "Restore the etcd of a Kubernetes cluster")
-    operator.run_rest()
     rehearse(operator)
 
     (segment,) = (disks / "m1/member/wal").glob("*.wal")

@@ -163,6 +163,12 @@ def test_restore_for_kubernetes_confirms_each_step(tmp_path: Path) -> None:
         assert (done.returncode, data_dir.exists()) == (code, is_made), done.stderr
         assert "has 1 key\n1/7 Stop ALL API servers" in done.stderr
         assert "7/7 Restart the schedulers" in done.stderr
+    dry = tmp_path / "dry"
+    done = kvorum(
+        "restore", f"--store={tmp_path}", f"--data-dir={dry}", "--kubernetes", "--dry-run"
+    )
+    assert (done.returncode, dry.exists()) == (0, False), done.stderr
+    assert "7/7 Restart the schedulers" in done.stdout + done.stderr
     with start_server(data_dir=data_dir) as restored, Calls(restored.target) as calls:
         assert begun <= calls.revision() <= first_revision(0) < 10**14
 
