@@ -80,7 +80,7 @@ def check_restart(
     if process is None:
         problem = "it does not run on this machine, so only its command line was checked"
         advice = (
-            "Run this command with --dry-run on its machine, as root, to check its variables, its"
+            "Run the check or a dry run on its machine, as root, to cover its variables, its"
             " files and its free disk space"
         )
         yield Unchecked(label, problem, advice)
