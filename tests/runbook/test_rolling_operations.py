@@ -376,10 +376,12 @@ def test_local_run_without_the_lock_is_refused_during_nospace(tmp_path):
         command += ["--to=etcd", f"--binary={require_stock('3.6').etcd}"]
         command.append(f"--endpoints={','.join(cluster.endpoints)}")
         env, log = {"XDG_STATE_HOME": str(tmp_path)}, tmp_path / "output"
-        for flags, code in (["--dry-run"], REFUSED), ([], REFUSED), (["--skip-check=lock"], DONE):
+        runs = (["--dry-run"], REFUSED), ([], REFUSED), (["--skip-check=lock"], FAILED)
+        for flags, code in runs:
             with start_program(*command, *flags, env=env, cwd=tmp_path, log=log) as run:
                 assert run.wait() == code, log.read_text()
             assert ("add --skip-check=lock" in log.read_text()) == (code == REFUSED)
+            assert ("done, but problems remain" in log.read_text()) == (code == FAILED)  # the alarm
             assert is_kvorum(subject.process(0).args()) == (code == REFUSED)
             log.unlink()
 
