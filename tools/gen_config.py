@@ -12,11 +12,11 @@ from pathlib import Path
 ROOT = Path(__file__).resolve().parent.parent
 sys.path.insert(0, str(ROOT / "src"))
 
+from kvorum.base.option import Section  # noqa: E402
 from kvorum.config.flag import Flag  # noqa: E402
 from kvorum.config.flags import FLAGS, IGNORED, SUPPORTED, UNSUPPORTED  # noqa: E402
 from kvorum.config.gates import ALL_OF_STAGE, GATES  # noqa: E402
 from kvorum.config.retired import RETIRED, RETIRED_VALUES  # noqa: E402
-from kvorum.option import Section  # noqa: E402
 from kvorum.proto.flag_versions import FLAG_VALUES, removed_in  # noqa: E402
 
 PAGE = ROOT / "docs" / "reference" / "configuration.md"

@@ -6,6 +6,7 @@ Etcd("127.0.0.1").put("greeting", "hello")
 """
 
 # Every command imports this module, so its names are loaded on first use.
+lazy from kvorum.base.version import ETCD_VERSION, __version__
 lazy from kvorum.facade import (
     AsyncCache,
     AsyncElection,
@@ -49,7 +50,6 @@ lazy from kvorum.facade import (
     UnavailableError,
     Watch,
 )
-lazy from kvorum.version import ETCD_VERSION, __version__
 
 __all__ = [
     "ETCD_VERSION",

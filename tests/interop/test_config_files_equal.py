@@ -9,10 +9,10 @@ from typing import Any
 
 import pytest
 
+from kvorum.base.option import Kind, Section
 from kvorum.config.file import NO_KEYS
 from kvorum.config.flag import Flag
 from kvorum.config.flags import FLAGS
-from kvorum.option import Kind, Section
 from tests.interop.settings import Verdict, is_documented, of_kvorum, of_stock, own_urls
 from tests.support.params import extended
 from tests.support.seeds import seeds

@@ -5,10 +5,10 @@ from random import Random
 
 import pytest
 
+from kvorum.base.option import Kind
 from kvorum.config.file import NO_KEYS, read_config_file
 from kvorum.config.flags import FLAGS
 from kvorum.errors import ConfigError
-from kvorum.option import Kind
 from kvorum.proto.flag_versions import is_file_key
 from kvorum.proto.versions import Version
 from tests.interop.settings import of_kvorum, of_stock, own_urls

@@ -8,10 +8,10 @@ from typing import Any
 
 import pytest
 
+from kvorum.base.option import Kind
 from kvorum.config import file
 from kvorum.config.flag import Flag
 from kvorum.config.retired import flags_of
-from kvorum.option import Kind
 from kvorum.proto.versions import server_version
 from tests.support.params import extended
 from tests.support.stock import require_stock

@@ -11,11 +11,11 @@ from typing import Any
 
 import pytest
 
+from kvorum.base.option import Kind
 from kvorum.config.file import KEY_ONLY_IN_3_6, NO_KEYS
 from kvorum.config.flag import Flag
 from kvorum.config.retired import RETIRED, flags_of
 from kvorum.errors import ConfigError
-from kvorum.option import Kind
 from kvorum.proto.flag_versions import REMOVED_FLAGS
 from kvorum.proto.versions import EMULATED_MINORS, parse_version
 from tests.interop.settings import is_documented, of_kvorum, of_stock, own_urls

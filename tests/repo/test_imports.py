@@ -67,7 +67,7 @@ def test_type_checking_is_only_for_compiled_modules_and_fields() -> None:
         tree = tree_of(path)
         return path not in modules and checker_names(tree) - names_in(*field_types(tree))
 
-    assert violations(needless).keys() == {"static.py"}  # which serves the compiled modules
+    assert violations(needless).keys() == {"base/static.py"}  # which serves the compiled modules
 
 
 def test_no_other_mechanism_imports_lazily() -> None:

@@ -22,8 +22,8 @@ SERVER_PACKAGES = {
 }
 """The module of each package that is installed on Linux alone."""
 CLIENT_PARTS = {
+    "base",
     "aliases",
-    "codes",
     "shutdown",
     "client",
     "dialing",
@@ -31,12 +31,9 @@ CLIENT_PARTS = {
     "facade",
     "golang",
     "http2",
-    "option",
     "proto",
     "resolving",
-    "static",
     "threads",
-    "version",
 }
 
 ELSEWHERE = f"""

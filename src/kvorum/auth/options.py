@@ -4,10 +4,10 @@ import re
 from collections.abc import Callable
 from typing import Final, NamedTuple
 
+from kvorum.base.option import Kind, Options, Section, option, part
 from kvorum.errors import ConfigError
 from kvorum.golang.text import NS_PER_S
 from kvorum.golang.values import GoParseError, parse_duration_ns
-from kvorum.option import Kind, Options, Section, option, part
 
 SIMPLE: Final = "simple"
 JWT: Final = "jwt"

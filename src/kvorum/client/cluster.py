@@ -6,6 +6,7 @@ import weakref
 from collections.abc import Sequence
 from contextlib import suppress
 
+from kvorum.base.option import listed
 from kvorum.client.background import PerLoop, spawn, stop
 from kvorum.client.calls.call import DEFAULT, Service, Timeout
 from kvorum.client.calls.methods import (
@@ -18,7 +19,6 @@ from kvorum.client.calls.methods import (
 from kvorum.client.calls.transport import Transport
 from kvorum.client.errors import ClientClosedError
 from kvorum.errors import KvorumError, WireError
-from kvorum.option import listed
 from kvorum.proto.rpc_pb2 import (
     MemberAddRequest,
     MemberAddResponse,

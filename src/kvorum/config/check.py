@@ -8,6 +8,7 @@ from collections.abc import Iterable
 from dataclasses import fields
 
 from kvorum.auth.options import check_auth
+from kvorum.base.option import OPTION, Option, Options, flag_name
 from kvorum.cluster.urls import escaped, parse_url, split_url
 from kvorum.config.protection import check_protection
 from kvorum.config.tls import check_tls
@@ -15,7 +16,6 @@ from kvorum.errors import ConfigError
 from kvorum.golang.text import NS_PER_S, format_duration
 from kvorum.logs.outputs import check_log_settings
 from kvorum.mvcc.retention import parse_retention
-from kvorum.option import OPTION, Option, Options, flag_name
 from kvorum.proto.versions import Version, server_version
 from kvorum.server.options import CLUSTER_STATES, V2_PHASES
 lazy from kvorum.config.config import Config

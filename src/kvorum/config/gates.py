@@ -7,10 +7,10 @@ from collections.abc import Iterator, Mapping
 from dataclasses import fields
 from typing import NamedTuple
 
+from kvorum.base.option import GATE, GateOption
 from kvorum.config.config import Config
 from kvorum.config.values import parse_bool
 from kvorum.errors import ConfigError
-from kvorum.option import GATE, GateOption
 from kvorum.proto.versions import Version
 
 ALPHA, BETA = "ALPHA", "BETA"

@@ -11,10 +11,10 @@ from dataclasses import replace
 from functools import cache
 from typing import Any, Final
 
+from kvorum.base.option import Kind, Section
 from kvorum.config.flag import Flag, Given
 from kvorum.config.flags import FLAGS
 from kvorum.errors import ConfigError
-from kvorum.option import Kind, Section
 from kvorum.proto.flag_versions import removed_in, takes_value
 from kvorum.proto.versions import Version
 

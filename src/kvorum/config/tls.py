@@ -8,8 +8,8 @@ Source: etcd client/pkg/tlsutil, Go crypto/tls; texts checked against 3.6.
 
 from typing import Final
 
+from kvorum.base.option import Options, Section, option, part
 from kvorum.errors import ConfigError
-from kvorum.option import Options, Section, option, part
 from kvorum.tls.ciphers import CIPHER_SUITES
 
 TLS_VERSIONS: Final = ("TLS1.2", "TLS1.3")

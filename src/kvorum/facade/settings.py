@@ -6,11 +6,11 @@ from collections.abc import Iterable, Sequence
 from dataclasses import replace
 from typing import Any, TypedDict
 
+from kvorum.base.option import listed
 from kvorum.client import Client, ClientOptions, TlsOptions, parse_endpoint
 from kvorum.client.calls.retry import checked_timeout
 from kvorum.client.calls.tls import LoadedTls
 from kvorum.errors import ConfigError
-from kvorum.option import listed
 
 DEFAULT_ENDPOINT = "127.0.0.1:2379"
 

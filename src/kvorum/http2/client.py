@@ -10,6 +10,7 @@ Source: RFC 9113; the numbers in comments are its sections.
 
 from collections.abc import Callable
 
+from kvorum.base.static import Final, Protocol
 from kvorum.http2.errors import ErrorCode, Http2Error
 from kvorum.http2.frames import (
     DATA,
@@ -30,7 +31,6 @@ from kvorum.http2.frames import (
 from kvorum.http2.headers import DecodedHeaders
 from kvorum.http2.receiving import RENEWED_BYTES, Endpoint
 from kvorum.http2.streams import TABLE_EMPTIED, Stream
-from kvorum.static import Final, Protocol
 
 LAST_STREAM_ID: Final = WINDOW_MAX
 BANDWIDTH_PING: Final = bytes((2, 4, 16, 16, 9, 14, 7, 7))

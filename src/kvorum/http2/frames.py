@@ -5,8 +5,8 @@ Source: RFC 9113, sections 4, 6 and 7.
 
 from struct import Struct
 
+from kvorum.base.static import Final
 from kvorum.http2.errors import ErrorCode, Http2Error
-from kvorum.static import Final
 
 PREFACE: Final = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n"
 

@@ -11,10 +11,10 @@ Source: RFC 7541; the numbers in comments are its sections.
 
 from functools import lru_cache
 
+from kvorum.base.static import Final
 from kvorum.http2.errors import ErrorCode, Http2Error
 from kvorum.http2.headers import DecodedHeaders, find_forbidden_byte, is_well_formed
 from kvorum.http2.huffman import HuffmanError, decode_huffman
-from kvorum.static import Final
 
 TABLE_BYTES_MAX: Final = 4096
 """SETTINGS_HEADER_TABLE_SIZE, left at its default."""

@@ -6,7 +6,7 @@ tree is numbered by its bits after a leading 1, so the root is 1.
 Source: RFC 7541, 5.2 and appendix B.
 """
 
-from kvorum.static import Final
+from kvorum.base.static import Final
 
 _CODE_BITS: Final = (
     "dnsssssssoussussssssssusssssssss6aacd68baa8b8666555666666678f6ca"

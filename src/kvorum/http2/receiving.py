@@ -5,6 +5,7 @@ Source: RFC 9113; the numbers in comments are its sections.
 
 from collections.abc import Callable
 
+from kvorum.base.static import Final
 from kvorum.http2 import hpack
 from kvorum.http2.errors import ErrorCode, Http2Error
 from kvorum.http2.frames import (
@@ -44,7 +45,6 @@ from kvorum.http2.frames import (
 from kvorum.http2.hpack import HeaderDecoder
 from kvorum.http2.sending import Sender
 from kvorum.http2.streams import Stream
-from kvorum.static import Final
 
 RENEWED_BYTES: Final = CONNECTION_WINDOW // 2
 """Consumed bytes that trigger a WINDOW_UPDATE for the connection."""

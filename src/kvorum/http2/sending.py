@@ -18,6 +18,7 @@ Source: RFC 9113; the numbers in comments are its sections.
 from collections import OrderedDict
 from collections.abc import Callable
 
+from kvorum.base.static import Final
 from kvorum.http2.errors import ErrorCode
 from kvorum.http2.frames import (
     DATA,
@@ -34,7 +35,6 @@ from kvorum.http2.frames import (
     frame,
 )
 from kvorum.http2.streams import Stream
-from kvorum.static import Final
 
 BULK_BYTES: Final = 256 * 1024
 LATE_STREAMS_MAX: Final = 1024

@@ -7,6 +7,7 @@ plus whatever a sender adds after `Stream.send` has returned False.
 from collections import deque
 from collections.abc import Callable, Sequence
 
+from kvorum.base.static import TYPE_CHECKING, Final, Protocol
 from kvorum.http2.errors import ErrorCode
 from kvorum.http2.frames import (
     DATA,
@@ -17,7 +18,6 @@ from kvorum.http2.frames import (
     header_frames,
 )
 from kvorum.http2.headers import DecodedHeaders
-from kvorum.static import TYPE_CHECKING, Final, Protocol
 
 if TYPE_CHECKING:
     from kvorum.http2.sending import Sender

@@ -25,13 +25,13 @@ from typing import Final, final
 
 from sortedcontainers import SortedList
 
+from kvorum.base.histogram import Histogram, doubling
 from kvorum.errors import (
     LeaseExistsError,
     LeaseNotFoundError,
     LeaseTtlTooLargeError,
     NotLeaderError,
 )
-from kvorum.histogram import Histogram, doubling
 from kvorum.lease.lease import MANY_KEYS, TTL_S_MAX, Lease, LeaseCheckpoint, decode
 from kvorum.lease.queue import LeaseQueue, spread_expiries
 from kvorum.storage.buckets import LEASE, lease_key

@@ -3,8 +3,8 @@
 Source: docs/facts/flags.md, "Flags"; texts checked against 3.5.1.
 """
 
+from kvorum.base.option import Options, Section, option, part, unsupported
 from kvorum.logs.rotation import LOG_ROTATION
-from kvorum.option import Options, Section, option, part, unsupported
 
 
 @part

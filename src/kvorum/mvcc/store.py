@@ -17,9 +17,9 @@ from dataclasses import dataclass, field
 from time import monotonic
 from typing import Protocol
 
+from kvorum.base.histogram import Histogram, doubling
 from kvorum.clock import let_threads_run
 from kvorum.errors import CompactedError, FutureRevisionError
-from kvorum.histogram import Histogram, doubling
 from kvorum.mvcc.compaction import Compaction
 from kvorum.mvcc.compaction_hash import CompactionHashes, CompactionHashing
 from kvorum.mvcc.events import Event

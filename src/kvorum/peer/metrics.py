@@ -7,8 +7,8 @@ Source: `/metrics` of stock 3.5.1 and 3.6.16 in clusters of three.
 
 from collections import Counter
 
+from kvorum.base.histogram import Histogram
 from kvorum.cluster.ids import hex_id
-from kvorum.histogram import Histogram
 from kvorum.peer.stream_reader import StreamKind
 from kvorum.peer.stream_writer import StreamWriter
 from kvorum.peer.transport import PeerTransport

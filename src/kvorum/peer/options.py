@@ -6,8 +6,8 @@ from collections.abc import Callable
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Final
 
+from kvorum.base.option import Options, Section, gate, option, part
 from kvorum.cluster.urls import parse_url
-from kvorum.option import Options, Section, gate, option, part
 from kvorum.proto.versions import MIN_CLUSTER_VERSION, Version
 from kvorum.server.options import ServerOptions
 

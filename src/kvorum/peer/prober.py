@@ -8,8 +8,8 @@ import json
 from datetime import datetime
 from typing import Final
 
+from kvorum.base.histogram import Histogram
 from kvorum.clock import unix_ms
-from kvorum.histogram import Histogram
 from kvorum.logs.logger import Logger
 from kvorum.peer.http import PeerHttpError, PeerResponse
 from kvorum.peer.options import PeerOptions

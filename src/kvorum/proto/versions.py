@@ -9,8 +9,8 @@ Source: docs/facts/peer.md, "Cluster version"; docs/facts/client.md, "Plain HTTP
 import re
 from typing import NamedTuple
 
+from kvorum.base.version import ETCD_VERSION
 from kvorum.errors import ConfigError
-from kvorum.version import ETCD_VERSION
 
 
 class Version(NamedTuple):

@@ -4,8 +4,8 @@ from collections.abc import Callable
 from queue import SimpleQueue
 from threading import Event, Thread
 
+from kvorum.base.histogram import SECONDS, Histogram
 from kvorum.errors import KvorumError
-from kvorum.histogram import SECONDS, Histogram
 from kvorum.storage.batch import Batch
 
 LIVENESS_S = 1.0  # how often a waiting owner checks that the thread is alive

@@ -16,9 +16,9 @@ from pathlib import Path
 from time import monotonic
 from typing import Final
 
+from kvorum.base.histogram import SECONDS, Histogram
 from kvorum.durable import discard, fsync_directory
 from kvorum.errors import DecodeError
-from kvorum.histogram import SECONDS, Histogram
 from kvorum.proto import wire
 from kvorum.proto.raftpb import Snapshot
 from kvorum.proto.wire import varint

@@ -18,9 +18,9 @@ from threading import Lock
 from time import monotonic
 from typing import Final
 
+from kvorum.base.histogram import SECONDS, Histogram
 from kvorum.durable import fsync_directory, suggest_remedy
 from kvorum.errors import ConfigError, CorruptionError, KvorumError, describe_error
-from kvorum.histogram import SECONDS, Histogram
 from kvorum.pinned import name_files, pin
 from kvorum.presence import is_directory
 from kvorum.proto.raftpb import Entry, HardState

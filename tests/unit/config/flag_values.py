@@ -9,8 +9,8 @@ where `whole` is set, everything.
 from dataclasses import dataclass
 from typing import Any
 
+from kvorum.base.option import Kind
 from kvorum.config.flag import Flag
-from kvorum.option import Kind
 
 URL_REFUSAL = "URL scheme must be http, https, unix, or unixs: foo"
 PARSE = "parse error"

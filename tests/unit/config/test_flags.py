@@ -8,12 +8,12 @@ from pathlib import Path
 import pytest
 
 import kvorum
+from kvorum.base.option import Kind
 from kvorum.config.assemble import Given, assemble, no_effect_warnings
 from kvorum.config.config import Config
 from kvorum.config.flags import FLAGS, IGNORED, SUPPORTED
 from kvorum.config.gates import GATES, feature_values
 from kvorum.errors import ConfigError
-from kvorum.option import Kind
 from tests.support.programs import run_program
 from tests.support.source import tree_of
 from tests.support.stock import require_stock_35

@@ -13,6 +13,7 @@ from typing import Any
 
 import pytest
 
+from kvorum.base.option import Kind
 from kvorum.cli.etcd.flags import Exit, load
 from kvorum.config.config import Config
 from kvorum.config.file import KEY_ONLY_IN_3_6, NO_KEYS
@@ -20,7 +21,6 @@ from kvorum.config.flag import Flag
 from kvorum.config.flags import FLAGS, SUPPORTED, UNSUPPORTED
 from kvorum.errors import ConfigError
 from kvorum.logs.logger import NO_LOG
-from kvorum.option import Kind
 from tests.support.cases import for_each
 from tests.support.programs import run_program
 from tests.support.stock import require_stock_35

@@ -6,10 +6,10 @@ The layout is etcd's. Flags that Kvorum does not support yet are listed only at 
 import textwrap
 from collections.abc import Iterable
 
+from kvorum.base.option import Section
 from kvorum.config.flag import Flag
 from kvorum.config.flags import SUPPORTED, UNSUPPORTED
 from kvorum.embed.startup_log import GIT_SHA, GO_VERSION, go_platform
-from kvorum.option import Section
 from kvorum.proto.versions import DEFAULT_SERVER_VERSION, Version
 
 USAGE = """\

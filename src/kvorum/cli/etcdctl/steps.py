@@ -13,9 +13,9 @@ from kvorum.cli.shared.exits import CommandError, Exit
 from kvorum.cli.shared.settings import Settings
 from kvorum.client.errors import describe
 from kvorum.errors import WireError
+lazy from kvorum.base.version import ETCD_VERSION
 lazy from kvorum.cli.etcdctl.display import Display
 lazy from kvorum.client.calls.call_state import SilenceError
-lazy from kvorum.version import ETCD_VERSION
 
 type Steps[T] = Generator[Call, Any, T]
 

@@ -23,9 +23,9 @@ from ipaddress import IPv6Address
 from time import monotonic
 from urllib.parse import quote
 
+from kvorum.base.option import listed
 from kvorum.errors import ConfigError
 from kvorum.golang.text import read_digits
-from kvorum.option import listed
 
 
 class TlsUse(Enum):

@@ -8,8 +8,8 @@ import sys
 from collections.abc import Sequence
 lazy import ssl
 
+from kvorum.base.static import Protocol
 from kvorum.errors import ConfigError
-from kvorum.static import Protocol
 lazy from kvorum.client.calls.handshake import VerifyChain, VerifyingContext
 lazy from kvorum.tls import blocks
 lazy from kvorum.tls.memfd import create_memfd

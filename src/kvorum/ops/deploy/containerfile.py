@@ -7,9 +7,9 @@ added. The image therefore emulates the version in its tag without a flag.
 import re
 import shlex
 
+from kvorum.base.version import __version__
 from kvorum.ops.deploy.image_names import release_image_name
 from kvorum.proto.versions import Version
-from kvorum.version import __version__
 
 _DEBIAN_PYTHON = re.compile(r"(.*/)?python:(?!.*(alpine|windows)).+")
 

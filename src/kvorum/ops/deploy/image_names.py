@@ -10,8 +10,8 @@ checks the rule against kubeadm.
 import re
 from typing import Final
 
+from kvorum.base.version import __version__
 from kvorum.proto.versions import SERVER_VERSIONS, Version
-from kvorum.version import __version__
 
 KUBEADM_KEYS: Final = ("imageRepository", "imageTag")
 KUBEADM_RULE: Final = "REPOSITORY/etcd:TAG, with a version such as 3.6.5-0 as the tag and no digest"

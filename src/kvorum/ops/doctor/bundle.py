@@ -10,10 +10,10 @@ from typing import Any
 
 from google.protobuf.json_format import MessageToDict
 
+from kvorum.base.version import __version__
 from kvorum.durable import replace_file
 from kvorum.ops.doctor.evidence import Evidence
 from kvorum.ops.doctor.findings import Check, Finding
-from kvorum.version import __version__
 
 MODE = 0o600
 """Private, because the bundle contains host names."""

@@ -11,8 +11,8 @@ from contextlib import contextmanager
 from functools import cache
 from typing import TYPE_CHECKING, Any, Final, NamedTuple, Protocol
 
+from kvorum.base.histogram import SECONDS, Histogram
 from kvorum.errors import Code, StatusError
-from kvorum.histogram import SECONDS, Histogram
 from kvorum.http2.headers import Headers
 from kvorum.proto import election_pb2, lock_pb2, rpc_pb2
 from kvorum.proto.versions import DEFAULT_SERVER_VERSION, Version

@@ -5,7 +5,7 @@ from dataclasses import dataclass
 from enum import Enum
 from typing import NamedTuple
 
-from kvorum.histogram import Histogram
+from kvorum.base.histogram import Histogram
 
 
 class Kind(Enum):

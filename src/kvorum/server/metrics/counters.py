@@ -8,7 +8,7 @@ from collections.abc import Callable
 from functools import partial
 from typing import Any
 
-from kvorum.histogram import SECONDS, SHORT_SECONDS, Histogram
+from kvorum.base.histogram import SECONDS, SHORT_SECONDS, Histogram
 from kvorum.server.interfaces.metrics import Values
 from kvorum.server.metrics.families import (
     HASH_SECONDS,

@@ -6,7 +6,7 @@ Names, types, labels and buckets are a contract with dashboards and alert rules.
 Source: docs/facts/client.md, "Metrics"; `/metrics` of 3.4.23 and 3.5.1.
 """
 
-from kvorum.histogram import SECONDS, SHORT_SECONDS, doubling
+from kvorum.base.histogram import SECONDS, SHORT_SECONDS, doubling
 from kvorum.server.interfaces.metrics import Family, counter, gauge, histogram
 
 ROUND_TRIP_SECONDS = doubling(0.0001, 16)

@@ -8,9 +8,9 @@ from collections.abc import Callable
 from typing import Any, Final, Protocol
 
 from kvorum.auth import AuthStore
+from kvorum.base.histogram import Histogram
 from kvorum.clock import monotonic_s, read_deadline_s
 from kvorum.errors import AnswerTooLargeError, UserEmptyError, WireError
-from kvorum.histogram import Histogram
 from kvorum.mvcc import requests
 from kvorum.mvcc.checks import SINGLE_KEYS_MAX
 from kvorum.mvcc.long_reads import Steps, long_range, long_txn, range_keys, txn_inline

@@ -2,7 +2,7 @@
 
 from prometheus_client.parser import text_string_to_metric_families
 
-from kvorum.histogram import Histogram
+from kvorum.base.histogram import Histogram
 from kvorum.rpc.metrics.exposition import number, render
 from kvorum.rpc.metrics.families import FAMILIES
 from kvorum.server.interfaces.metrics import Family, Kind, Summary, counter, gauge, histogram

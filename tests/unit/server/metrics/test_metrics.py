@@ -4,7 +4,7 @@ import asyncio
 from collections.abc import Mapping
 from pathlib import Path
 
-from kvorum.histogram import Histogram
+from kvorum.base.histogram import Histogram
 from kvorum.proto.rpc_pb2 import CompactionRequest, DeleteRangeRequest, LeaseGrantRequest
 from kvorum.server.interfaces.metrics import Kind
 from kvorum.server.metrics.counters import MemberCounters

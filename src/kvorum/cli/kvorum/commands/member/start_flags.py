@@ -3,6 +3,7 @@
 from collections.abc import Sequence
 from typing import Final
 
+from kvorum.base.option import Section
 from kvorum.cli.etcd.flags import CommandLine, Exit, parse_command_line
 from kvorum.config.assemble import assemble
 from kvorum.config.flags import FLAGS
@@ -11,7 +12,6 @@ from kvorum.errors import ConfigError
 from kvorum.ops.checks import Checks
 from kvorum.ops.errors import RefusedError
 from kvorum.ops.members.access import CHECK
-from kvorum.option import Section
 from kvorum.proto.flag_versions import lacks_flag
 from kvorum.proto.versions import Version
 

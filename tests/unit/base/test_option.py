@@ -5,11 +5,11 @@ from typing import Any
 
 import pytest
 
+from kvorum.base.option import GATE, OPTION, Options, Section, flag_name, option, part
 from kvorum.config.check import check_bounds
 from kvorum.config.config import Config
 from kvorum.config.flags import FLAGS, SUPPORTED, UNSUPPORTED
 from kvorum.errors import ConfigError
-from kvorum.option import GATE, OPTION, Options, Section, flag_name, option, part
 
 
 @part

@@ -1,6 +1,6 @@
 """Histograms: bounds belong to their buckets, nothing is lost behind the last one."""
 
-from kvorum.histogram import SECONDS, SHORT_SECONDS, Histogram, doubling
+from kvorum.base.histogram import SECONDS, SHORT_SECONDS, Histogram, doubling
 
 
 def test_bound_belongs_to_its_bucket() -> None:

@@ -1,0 +1,1 @@
+"""Plain definitions for every layer: the version, gRPC's codes, options and histograms."""
