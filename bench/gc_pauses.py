@@ -10,12 +10,12 @@ import uvloop
 from tests.support.bare_clients import Http2
 from tests.support.servers import free_port
 
-from kvorum import garbage
 from kvorum.embed import Config, Member
 from kvorum.logs.logger import Logger
 from kvorum.mvcc.gc_untrack import untrack
 from kvorum.proto.rpc_pb2 import PutRequest, WatchRequest
 from kvorum.rpc.grpc.frames import frame
+from kvorum.runtime import garbage
 
 KEYS = 1_000_000
 COUNT = 100_000

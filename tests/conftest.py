@@ -9,7 +9,7 @@ import hypothesis
 import pytest
 from hypothesis.internal.conjecture import providers
 
-from kvorum import clock
+from kvorum.runtime import clock
 from tests.support import forking
 from tests.support.ops_cli import forget_journals
 from tests.support.seeds import SEED

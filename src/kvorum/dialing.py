@@ -16,7 +16,7 @@ from functools import partial
 from typing import Any, Final
 
 from kvorum.resolving import look_up_host, socket_address
-from kvorum.threads import start_call
+from kvorum.runtime.threads import start_call
 
 STAGGER_S: Final = 0.25
 """The head start of each address of a host name over the next."""

@@ -23,7 +23,7 @@ lazy from dns.nameserver import Do53Nameserver, Nameserver
 lazy from dns.query import udp_with_fallback
 lazy from dns.resolver import Resolver
 
-from kvorum.threads import start_call
+from kvorum.runtime.threads import start_call
 
 HOSTS: Final = Path("/etc/hosts")
 NSSWITCH_CONF: Final = Path("/etc/nsswitch.conf")

@@ -11,8 +11,8 @@ import jwt
 import pytest
 
 from kvorum.auth.options import METHODS
-from kvorum.clock import unix_ms
 from kvorum.proto import rpc_pb2 as rpc
+from kvorum.runtime.clock import unix_ms
 from tests.interop.test_auth_fixes import STATUS, put
 from tests.support.auth.key_files import write_keys
 from tests.support.interop.auth_matrix import BAD_TOKEN, PASSWORD, secured, step

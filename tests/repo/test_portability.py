@@ -22,9 +22,9 @@ SERVER_PACKAGES = {
 }
 """The module of each package that is installed on Linux alone."""
 CLIENT_PARTS = {
+    "runtime",
     "base",
     "aliases",
-    "shutdown",
     "client",
     "dialing",
     "errors",
@@ -33,7 +33,6 @@ CLIENT_PARTS = {
     "http2",
     "proto",
     "resolving",
-    "threads",
 }
 
 ELSEWHERE = f"""

@@ -20,7 +20,6 @@ from random import Random
 
 import pytest
 
-from kvorum.clock import unix_ms
 from kvorum.datadir.incremental import LEASE_TTL_S
 from kvorum.errors import KvorumError
 from kvorum.mvcc.revision import main_of
@@ -31,6 +30,7 @@ from kvorum.ops.backup.catalog.verification import verify_store
 from kvorum.ops.backup.stores.store import DirectoryStore
 from kvorum.ops.recovery.point_in_time import RestoreTarget
 from kvorum.ops.recovery.sources import StoreSource
+from kvorum.runtime.clock import unix_ms
 from tests.support.backups import backup_service
 from tests.support.cluster import start_member
 from tests.support.contents import contents_of

@@ -22,8 +22,8 @@ import grpc
 import pyrage
 import pytest
 
-from kvorum.clock import unix_ms
 from kvorum.proto.kv_pb2 import Event
+from kvorum.runtime.clock import unix_ms
 from tests.robustness import unwell_s3
 from tests.support.backups import (
     DEADLINE_S,

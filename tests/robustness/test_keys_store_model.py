@@ -17,7 +17,6 @@ from random import Random
 import pytest
 
 from kvorum.client import Client, prefix_range
-from kvorum.clock import unix_ms
 from kvorum.ops.archive.opening import ArchiveRequest, open_archive
 from kvorum.ops.backup.catalog.layout import format_time
 from kvorum.ops.checks import Checks
@@ -25,6 +24,7 @@ from kvorum.ops.errors import RefusedError
 from kvorum.ops.keys.history_reader import Gap, History
 from kvorum.ops.keys.sealed import SealedFile, SealedKeys
 from kvorum.ops.keys.undelete import Selection, find_deleted, find_last_deletion
+from kvorum.runtime.clock import unix_ms
 from tests.support.backups import backup_service, backups_of
 from tests.support.cluster import start_member
 from tests.support.ops_cli import DONE, REFUSED, answer_of, kvorum

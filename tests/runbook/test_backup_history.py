@@ -10,7 +10,6 @@ from threading import Event
 import pytest
 
 from kvorum.client import Client
-from kvorum.clock import unix_ms
 from kvorum.datadir.inputs import open_input
 from kvorum.ops.backup.catalog import timeline
 from kvorum.ops.backup.catalog.codec import Unpacker
@@ -20,6 +19,7 @@ from kvorum.ops.backup.stores import fanout
 from kvorum.ops.backup.stores.store import DirectoryStore
 from kvorum.ops.recovery.point_in_time import RestoreTarget
 from kvorum.ops.recovery.sources import StoreSource
+from kvorum.runtime.clock import unix_ms
 from kvorum.storage.buckets import AUTH_USERS
 from tests.runbook.test_backup_failures import STORE_BYTES
 from tests.runbook.test_backup_integrity import serving, stored

@@ -8,7 +8,6 @@ from contextlib import asynccontextmanager
 import pytest
 
 from kvorum.client import Client, ClientOptions, op_put
-from kvorum.clock import since_boot_s, unix_ms
 from kvorum.errors import ConfigError
 from kvorum.ops.backup.catalog import timeline
 from kvorum.ops.backup.catalog.codec import Unpacker
@@ -24,6 +23,7 @@ from kvorum.ops.recovery.point_in_time import RestoreTarget
 from kvorum.ops.recovery.sources import StoreSource
 from kvorum.proto.rpc_pb2 import TxnRequest
 from kvorum.rules.schedule import Schedule
+from kvorum.runtime.clock import since_boot_s, unix_ms
 from tests.support.backups import DEADLINE_S, backup_service, backups_of, job_of, keys_in, newest_of
 from tests.support.calls import Calls
 from tests.support.cluster import start_cluster, start_member

@@ -12,13 +12,13 @@ from pathlib import Path
 import pytest
 from pyrage import x25519
 
-from kvorum.clock import unix_ms
 from kvorum.ops.archive import archive
 from kvorum.ops.archive.sources import StoredLineage
 from kvorum.ops.backup.catalog.codec import Unpacker
 from kvorum.ops.backup.catalog.layout import format_time
 from kvorum.ops.backup.stores.store import open_store
 from kvorum.proto.rpc_pb2 import DeleteRangeRequest
+from kvorum.runtime.clock import unix_ms
 from tests.runbook.object_server import object_server
 from tests.runbook.remote_stores import sftp_server
 from tests.support.backups import backup_service, backups_of, newest_of

@@ -15,7 +15,8 @@ import dns.reversename
 import dns.rrset
 import pytest
 
-from kvorum import resolving, threads
+from kvorum import resolving
+from kvorum.runtime import threads
 from tests.support.waiting import TIMEOUT_S, wait_until
 
 Record = tuple[int, int, int, str]

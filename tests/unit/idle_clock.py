@@ -30,7 +30,7 @@ class IdleClock:
 
 @pytest.fixture
 async def idle_clock() -> AsyncIterator[IdleClock]:
-    """Replace the clock of the test's event loop. `kvorum.clock` is not affected."""
+    """Replace the clock of the test's event loop. `kvorum.runtime.clock` is not affected."""
     loop: Any = asyncio.get_running_loop()
     clock = IdleClock(loop)
     with pytest.MonkeyPatch.context() as patch:

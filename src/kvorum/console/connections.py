@@ -12,7 +12,7 @@ from uvicorn import Config
 from uvicorn.protocols.http.h11_impl import H11Protocol
 from uvicorn.server import ServerState
 
-from kvorum.clock import monotonic_s
+from kvorum.runtime.clock import monotonic_s
 
 CONNECTIONS_MAX: Final = 256
 """Beyond it, a new connection replaces the one that has been idle longest."""

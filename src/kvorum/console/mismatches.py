@@ -3,11 +3,11 @@
 from collections.abc import Sequence
 from dataclasses import dataclass, replace
 
-from kvorum.clock import unix_ms
 from kvorum.ops.backup.catalog.layout import format_time
 from kvorum.ops.cluster_status import ClusterView
 from kvorum.ops.doctor.findings import CLUSTER, Check, Finding, Severity
 from kvorum.ops.verify.comparison import Comparison
+from kvorum.runtime.clock import unix_ms
 
 
 @dataclass(frozen=True, slots=True)

@@ -9,7 +9,6 @@ from contextlib import asynccontextmanager
 from dataclasses import dataclass, field
 
 from kvorum.client import Client, TlsOptions
-from kvorum.clock import since_boot_s, unix_ms
 from kvorum.errors import KvorumError
 from kvorum.ops.cluster_status import (
     REFUSED_S,
@@ -22,6 +21,7 @@ from kvorum.ops.cluster_status import (
 from kvorum.ops.doctor.activity import Activity
 from kvorum.ops.http_probes import HttpProbe, probe_member
 from kvorum.ops.implementation import KVORUM, STOCK, implementation_of
+from kvorum.runtime.clock import since_boot_s, unix_ms
 
 PAUSE_S = 1.5
 """An observation answers every question for this long."""

@@ -8,7 +8,7 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from typing import Any
 
-from kvorum.children import module_command, module_environment
+from kvorum.runtime.children import module_command, module_environment
 
 COMMAND = module_command("kvorum.console.lexer")
 UNCHECKED = "The syntax could not be checked: a value is too large or too deeply nested."

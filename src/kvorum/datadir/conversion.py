@@ -7,13 +7,13 @@ from functools import partial
 from pathlib import Path
 from typing import Final
 
-from kvorum.clock import monotonic_s
 from kvorum.datadir.ownership import copy_owner
 from kvorum.datadir.stored_state import remove_temp_files
 from kvorum.durable import suggest_remedy
 from kvorum.errors import ConfigError
 from kvorum.logs.logger import Logger
 from kvorum.pinned import name_files
+from kvorum.runtime.clock import monotonic_s
 from kvorum.storage.backend import LOCK_WAIT_S
 from kvorum.storage.dirlock import FileLock
 from kvorum.storage.files import Progress

@@ -36,9 +36,9 @@ from kvorum.logs.logger import Logger
 from kvorum.peer.api_client import HttpPeerApiClient
 from kvorum.proto.versions import MIN_CLUSTER_VERSION, VERSION_NOT_DECIDED, parse_version
 from kvorum.resolving import resolve
+from kvorum.runtime.threads import start_call
 from kvorum.server.bootstrap import InitialState
 from kvorum.server.interfaces.peers import PeerError
-from kvorum.threads import start_call
 from kvorum.wal import exists
 lazy from kvorum.embed.discovery import discover_cluster
 lazy from kvorum.embed.discovery_srv import srv_cluster

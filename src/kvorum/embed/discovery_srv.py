@@ -17,7 +17,7 @@ from kvorum.config.config import Config
 from kvorum.errors import ConfigError
 from kvorum.logs.logger import Logger
 from kvorum.resolving import resolve
-from kvorum.threads import start_call
+from kvorum.runtime.threads import start_call
 
 SERVICES = (("etcd-server-ssl", "https"), ("etcd-server", "http"))
 

@@ -22,7 +22,7 @@ from kvorum.config.config import Config
 from kvorum.embed.discovery_registry import SIZE_NOT_FOUND, Registered, Registry, size_of
 from kvorum.errors import ConfigError, UnavailableError
 from kvorum.logs.logger import NO_LOG
-from kvorum.threads import start_call
+from kvorum.runtime.threads import start_call
 from kvorum.tls.blocking import TlsSocket
 from kvorum.tls.info import TlsInfo
 lazy from kvorum.tls.contexts import TlsClient

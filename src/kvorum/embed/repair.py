@@ -14,7 +14,6 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Final, NamedTuple
 
-from kvorum.clock import monotonic_s, unix_ms
 from kvorum.cluster.ids import hex_id
 from kvorum.cluster.member import Member
 from kvorum.config.config import Config
@@ -38,11 +37,12 @@ from kvorum.peer.copies import CopyInbox, fetch_state
 from kvorum.peer.options import PeerOptions
 from kvorum.proto.etcdserver_pb2 import Metadata
 from kvorum.proto.raftpb import Snapshot
+from kvorum.runtime.clock import monotonic_s, unix_ms
+from kvorum.runtime.shutdown import run_to_completion
 from kvorum.server.interfaces.metrics import Values
 from kvorum.server.interfaces.peers import PeerError, PeerRefusedError, RepairState
 from kvorum.server.server import EtcdServer
 from kvorum.server.snapshots.receiver import open_received, remove_partial
-from kvorum.shutdown import run_to_completion
 from kvorum.storage.damage import DamageError
 from kvorum.wal.reader import read_metadata
 

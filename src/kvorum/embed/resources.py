@@ -12,13 +12,13 @@ from typing import Any, NamedTuple
 
 from kvorum.auth.jwt_token import JwtTokens, load_jwt_tokens
 from kvorum.auth.options import with_key_paths
-from kvorum.clock import unix_ms
 from kvorum.config.config import Config
 from kvorum.embed.tls import Security
 from kvorum.embed.tracing import check_tracing_packages
 from kvorum.errors import ConfigError
 from kvorum.logs.logger import NO_LOG, Logger
 from kvorum.logs.outputs import log_files
+from kvorum.runtime.clock import unix_ms
 
 
 class Resources(NamedTuple):

@@ -7,7 +7,7 @@ from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager
 from typing import Final
 
-from kvorum.garbage import collecting_garbage, trim_heap
+from kvorum.runtime.garbage import collecting_garbage, trim_heap
 lazy from kvorum.embed import memory
 
 GC_THRESHOLDS: Final = (50_000, 20, 50)

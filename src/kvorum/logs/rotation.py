@@ -24,7 +24,7 @@ from kvorum.durable import discard
 from kvorum.errors import ConfigError
 from kvorum.golang.json_errors import describe_type_error
 from kvorum.golang.json_syntax import whole_fault
-from kvorum.threads import start_or_call
+from kvorum.runtime.threads import start_or_call
 
 LOG_ROTATION: Final = (
     '{"maxsize": 100, "maxage": 0, "maxbackups": 0, "localtime": false, "compress": false}'

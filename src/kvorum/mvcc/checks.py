@@ -10,7 +10,6 @@ as in stock 3.5.1 and 3.4.23.
 from collections.abc import Sequence
 from typing import Final
 
-from kvorum.clock import let_threads_run
 from kvorum.errors import (
     DuplicateKeyError,
     EmptyKeyError,
@@ -31,6 +30,7 @@ from kvorum.proto.rpc_pb2 import (
     RequestOp,
     TxnRequest,
 )
+from kvorum.runtime.clock import let_threads_run
 
 MAX_TXN_OPS_DEFAULT = 128
 """Source: etcd --max-txn-ops."""

@@ -27,7 +27,6 @@ from typing import Final
 
 from sortedcontainers import SortedList
 
-from kvorum.clock import let_threads_run
 from kvorum.mvcc.key_count_log import KeyCountLog
 from kvorum.mvcc.keyvalue import key_of
 from kvorum.mvcc.packed import CHUNK_KEYS_MAX, Chunk, PackedRecords
@@ -50,6 +49,7 @@ from kvorum.mvcc.record import (
     without_older,
 )
 from kvorum.mvcc.revision import PUT_ROW_BYTES, TOMBSTONE_MARK, first_row, is_tombstone
+from kvorum.runtime.clock import let_threads_run
 
 Row = tuple[bytes, bytes]
 """A row key and its stored value."""

@@ -22,7 +22,6 @@ from itertools import islice
 from operator import itemgetter
 from typing import Any, Final
 
-from kvorum.clock import monotonic_s, read_deadline_s
 from kvorum.errors import CompactedError, WireError
 from kvorum.mvcc.compares import holds_for_none, predicate
 from kvorum.mvcc.record import first_known, is_alive
@@ -50,6 +49,7 @@ from kvorum.mvcc.revision import PUT_ROW_BYTES, first_row
 from kvorum.mvcc.store import Store
 from kvorum.mvcc.work import INLINE_STEPS_MAX, INLINE_WORK_MAX, OPERATION_WORK, value_work
 from kvorum.proto.rpc_pb2 import Compare, RangeRequest, RequestOp, TxnRequest
+from kvorum.runtime.clock import monotonic_s, read_deadline_s
 
 Steps = Generator[int, None, Chunks]
 """A read in steps. Each yields the growth of its memory in bytes; the last returns the response."""

@@ -15,7 +15,6 @@ from typing import Any, Final, NamedTuple
 
 from google.protobuf.message import DecodeError
 
-from kvorum.clock import monotonic_s, read_deadline_s
 from kvorum.errors import (
     AnswerTooLargeError,
     CompactedError,
@@ -43,6 +42,7 @@ from kvorum.proto.rpc_pb2 import (
     RangeResponse,
 )
 from kvorum.proto.wire import varint
+from kvorum.runtime.clock import monotonic_s, read_deadline_s
 from kvorum.storage.buckets import KEY
 
 SORT_NONE, SORT_ASCEND, SORT_DESCEND = 0, 1, 2

@@ -15,7 +15,6 @@ from pathlib import Path
 
 from sortedcontainers import SortedList
 
-from kvorum.clock import monotonic_s
 from kvorum.durable import discard
 from kvorum.logs.logger import Logger
 from kvorum.mvcc.index import KeyIndex
@@ -33,6 +32,7 @@ from kvorum.mvcc.revision import (
 from kvorum.mvcc.row_indexer import RowIndexer
 from kvorum.mvcc.saved_index import MARK_BYTES, UnfitIndexError, read_saved
 from kvorum.mvcc.version_compat import Rules
+from kvorum.runtime.clock import monotonic_s
 from kvorum.storage.backend import Backend
 from kvorum.storage.buckets import FINISHED_COMPACT_REV, KEY, META, SCHEDULED_COMPACT_REV
 from kvorum.storage.files import DatabaseFile, Row

@@ -18,7 +18,6 @@ from time import monotonic
 from typing import Protocol
 
 from kvorum.base.histogram import Histogram, doubling
-from kvorum.clock import let_threads_run
 from kvorum.errors import CompactedError, FutureRevisionError
 from kvorum.mvcc.compaction import Compaction
 from kvorum.mvcc.compaction_hash import CompactionHashes, CompactionHashing
@@ -31,6 +30,7 @@ from kvorum.mvcc.revision import PUT_ROW_BYTES, row_key
 from kvorum.mvcc.version_compat import V3_6, Rules
 from kvorum.mvcc.work import value_work
 from kvorum.mvcc.write import WriteTxn
+from kvorum.runtime.clock import let_threads_run
 from kvorum.storage.backend import Backend
 from kvorum.storage.buckets import KEY, META, SCHEDULED_COMPACT_REV
 

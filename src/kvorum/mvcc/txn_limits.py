@@ -13,7 +13,6 @@ from collections.abc import Generator, Sequence
 from itertools import accumulate, chain
 from typing import Final
 
-from kvorum.clock import monotonic_s, read_deadline_s
 from kvorum.errors import ReadTooLargeError, TooManyKeysError
 from kvorum.mvcc.checks import SINGLE_KEYS_MAX, Lookup
 from kvorum.mvcc.compares import BY_VALUE
@@ -28,6 +27,7 @@ from kvorum.mvcc.work import (
     value_work,
 )
 from kvorum.proto.rpc_pb2 import Compare, DeleteRangeRequest, RangeRequest, RequestOp, TxnRequest
+from kvorum.runtime.clock import monotonic_s, read_deadline_s
 
 WRITE_KEYS_MAX: Final = 1_000_000
 """Work (see `mvcc.work`) that the reads of a writing transaction may take: 0.5 to 1 s."""

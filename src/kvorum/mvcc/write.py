@@ -5,10 +5,10 @@ Source: docs/facts/disk.md, "Revisions".
 
 from typing import TYPE_CHECKING, Final
 
-from kvorum.clock import let_threads_run
 from kvorum.mvcc.events import Event
 from kvorum.mvcc.keyvalue import encode_put, encode_tombstones, mod_field
 from kvorum.mvcc.revision import sub_suffix, tombstone_rows
+from kvorum.runtime.clock import let_threads_run
 from kvorum.storage.buckets import KEY
 
 if TYPE_CHECKING:

@@ -12,7 +12,6 @@ from dataclasses import asdict, dataclass, field
 from pathlib import Path
 from typing import Any, Final
 
-from kvorum.clock import unix_ms
 from kvorum.durable import replace_file
 from kvorum.golang.text import NS_PER_S, format_duration
 from kvorum.ops.cluster_status import ClusterView
@@ -21,6 +20,7 @@ from kvorum.ops.upgrade.target import Target
 from kvorum.ops.verify.baseline import ClusterBaseline
 from kvorum.ops.verify.key_digest import KeyDigest
 from kvorum.proto.versions import parse_version
+from kvorum.runtime.clock import unix_ms
 
 FORMAT: Final = 2
 """Format 1 has no digest of the keys, and keeps the entries of verified restarts."""

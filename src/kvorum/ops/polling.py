@@ -4,8 +4,8 @@ import asyncio
 from collections.abc import Awaitable, Callable, Coroutine
 from typing import Any, Final
 
-from kvorum.clock import monotonic_s
 from kvorum.ops.errors import OperationError, ProgressCallback
+from kvorum.runtime.clock import monotonic_s
 
 POLL_INTERVAL_S: Final = 0.25
 

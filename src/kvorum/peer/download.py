@@ -13,7 +13,7 @@ from collections.abc import Callable
 from typing import Final
 
 from kvorum.durable import start_writeback
-from kvorum.threads import start_serial_executor
+from kvorum.runtime.threads import start_serial_executor
 
 UNWRITTEN_BYTES_MAX: Final = 4 * 1024 * 1024
 WRITEBACK_BYTES: Final = 16 * 1024 * 1024

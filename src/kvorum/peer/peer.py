@@ -10,7 +10,6 @@ Source: docs/facts/peer.md, "Streams".
 from collections.abc import Sequence
 from dataclasses import replace
 
-from kvorum.clock import monotonic_s
 from kvorum.errors import KvorumError
 from kvorum.logs.logger import Logger
 from kvorum.peer.http import PeerHttpError
@@ -26,6 +25,7 @@ from kvorum.peer.urls import UrlPicker
 from kvorum.proto.raftpb import Message, MessageType
 from kvorum.proto.versions import Version
 from kvorum.rpc.http.exchange import Exchange
+from kvorum.runtime.clock import monotonic_s
 from kvorum.server.interfaces.peers import (
     RaftHandler,
     RemovedSenderError,

@@ -6,11 +6,11 @@ With mTLS, a handshake for each would take a third of an idle cluster's CPU time
 import asyncio
 from typing import Final, NamedTuple
 
-from kvorum.clock import monotonic_s
 from kvorum.peer.http import PeerConnection, PeerHttpError, PeerResponse
 from kvorum.peer.options import PeerOptions
 from kvorum.peer.pipeline import connection_to
 from kvorum.peer.pool import PeerRequest, exchange
+from kvorum.runtime.clock import monotonic_s
 
 MAX_CONNECTION_AGE_S: Final = 60.0
 """Only a dial notices that new connections fail, as with an expired certificate."""

@@ -9,13 +9,13 @@ from datetime import datetime
 from typing import Final
 
 from kvorum.base.histogram import Histogram
-from kvorum.clock import unix_ms
 from kvorum.logs.logger import Logger
 from kvorum.peer.http import PeerHttpError, PeerResponse
 from kvorum.peer.options import PeerOptions
 from kvorum.peer.poller import Poller
 from kvorum.peer.pool import PeerRequest
 from kvorum.peer.urls import UrlPicker
+from kvorum.runtime.clock import unix_ms
 from kvorum.server.metrics.families import ROUND_TRIP_SECONDS
 
 PROBING_PATH: Final = "/raft/probing"

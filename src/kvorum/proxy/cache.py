@@ -8,8 +8,8 @@ responses may predate it. Writes that bypass the proxy are not seen, so entries 
 from collections import OrderedDict
 from typing import Final, NamedTuple
 
-from kvorum.clock import monotonic_s
 from kvorum.mvcc.watch.intervals import IntervalMap
+from kvorum.runtime.clock import monotonic_s
 
 AGE_S_MAX: Final = 1.0
 ENTRIES_MAX: Final = 2048

@@ -30,8 +30,8 @@ from kvorum.rpc.http.messages import HttpRequest, HttpResponse
 from kvorum.rpc.metrics.calls import CallMetrics
 from kvorum.rpc.metrics.exposition import CONTENT_TYPE
 from kvorum.rpc.metrics.process import GcPauses, process_values
+from kvorum.runtime.threads import start_call
 from kvorum.server.interfaces.metrics import Values
-from kvorum.threads import start_call
 from kvorum.tls.reload import reload_metrics
 lazy from kvorum.tls.contexts import TlsServer
 

@@ -14,11 +14,11 @@ from kvorum.client.calls.methods import LEASE_KEEP_ALIVE
 from kvorum.client.calls.stream import Stream
 from kvorum.client.calls.transport import Transport
 from kvorum.client.lease import Leases
-from kvorum.clock import monotonic_s
 from kvorum.errors import LeaseNotFoundError, WireError, drop_tracebacks
 from kvorum.proto.rpc_pb2 import LeaseKeepAliveRequest, LeaseKeepAliveResponse, ResponseHeader
 from kvorum.proxy.connections import Caller
 from kvorum.rpc.services.lease import Renewed
+from kvorum.runtime.clock import monotonic_s
 from kvorum.server.interfaces.coroutines import Deferred, shared_result
 
 FRESH_PART: Final = 20

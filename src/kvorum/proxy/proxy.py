@@ -15,7 +15,7 @@ from kvorum.rpc.listener import Listener
 from kvorum.rpc.metrics.calls import NEVER_S, CallMetrics
 from kvorum.rpc.metrics.slow_calls import SlowCalls
 from kvorum.rpc.options import RpcConfig
-from kvorum.shutdown import run_to_completion
+from kvorum.runtime.shutdown import run_to_completion
 from kvorum.tls.handshakes import Secured
 
 

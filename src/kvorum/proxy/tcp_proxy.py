@@ -16,7 +16,7 @@ from kvorum.dialing import dial_tcp, open_transport
 from kvorum.logs.logger import Logger
 from kvorum.rpc.acceptor import Acceptor
 from kvorum.rpc.listener import SOCKET_OPTIONS
-from kvorum.shutdown import run_to_completion
+from kvorum.runtime.shutdown import run_to_completion
 
 DIAL_S_MAX: Final = 5.0
 """The dial timeout."""

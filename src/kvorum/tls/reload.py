@@ -5,8 +5,8 @@ from collections.abc import Callable, Iterable
 from threading import Lock
 from typing import Final
 
-from kvorum.clock import monotonic_s, unix_ms
 from kvorum.errors import ConfigError
+from kvorum.runtime.clock import monotonic_s, unix_ms
 from kvorum.tls.blocks import read_file
 lazy from kvorum.logs.logger import Logger
 

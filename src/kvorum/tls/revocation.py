@@ -12,7 +12,7 @@ import asyncio
 from contextlib import suppress
 from typing import Final
 
-from kvorum.threads import start_call
+from kvorum.runtime.threads import start_call
 from kvorum.tls.serials import Revoked, Serials
 lazy from kvorum.logs.logger import Logger
 lazy from kvorum.tls.reload import Reloaded

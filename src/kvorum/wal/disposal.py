@@ -13,7 +13,7 @@ from pathlib import Path
 from typing import Final
 
 from kvorum.durable import fsync_directory
-from kvorum.threads import start_or_call
+from kvorum.runtime.threads import start_or_call
 
 STEP_BYTES: Final = 4 << 20
 PAUSE_S: Final = 0.01

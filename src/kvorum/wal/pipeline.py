@@ -6,7 +6,7 @@ from pathlib import Path
 from threading import Thread
 
 from kvorum.durable import discard
-from kvorum.threads import start_or_call
+from kvorum.runtime.threads import start_or_call
 from kvorum.wal.segments import open_locked, reserve
 
 

@@ -25,10 +25,11 @@ from typing import Any
 
 import bcrypt
 
-from kvorum import clock, dialing, durable, pinned
+from kvorum import dialing, durable, pinned
 from kvorum.client.calls import dial
 from kvorum.embed import listeners
 from kvorum.peer import service
+from kvorum.runtime import clock
 from kvorum.server.replication import heartbeat_thread
 from kvorum.server.workers import pool, worker
 from kvorum.wal import disposal
@@ -43,8 +44,9 @@ PACKAGES = (
     *("rpc.grpc", "rpc.services"),
 )
 MODULES = (
-    *("clock", "durable", "logs.logger", "rpc.acceptor", "rpc.listener", "rpc.metrics.busiest"),
-    *("embed.repair", "pinned", "rpc.admission", "threads"),
+    *("runtime.clock", "runtime.threads", "durable"),
+    *("logs.logger", "rpc.acceptor", "rpc.listener", "rpc.metrics.busiest"),
+    *("embed.repair", "pinned", "rpc.admission"),
     *(f"client.{name}" for name in ("keepalive", "lease", "pages", "watch_stream")),
     *(f"client.calls.{name}" for name in ("balancer", "connection", "dial", "endpoint", "retry")),
 )

@@ -8,7 +8,7 @@ from typing import Any, NamedTuple
 
 import grpc
 
-from kvorum.clock import unix_ms
+from kvorum.runtime.clock import unix_ms
 from tests.support.calls import Calls
 from tests.support.robustness.worker import Worker
 

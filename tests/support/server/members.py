@@ -10,13 +10,13 @@ from pathlib import Path
 from typing import Any
 
 from kvorum.auth.jwt_token import load_jwt_tokens
-from kvorum.clock import unix_ms
 from kvorum.cluster.bootstrap import Bootstrap, bootstrap
 from kvorum.cluster.member import Member
 from kvorum.logs.logger import NO_LOG
 from kvorum.proto.fast_path import parse_fast_put
 from kvorum.proto.raftpb import Entry, Message, MessageType
 from kvorum.proto.rpc_pb2 import PutRequest, PutResponse, RangeRequest, RangeResponse
+from kvorum.runtime.clock import unix_ms
 from kvorum.server.bootstrap import open_member
 from kvorum.server.options import ServerOptions
 from kvorum.server.server import EtcdServer

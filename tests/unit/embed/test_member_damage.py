@@ -8,7 +8,6 @@ from contextlib import asynccontextmanager
 
 import pytest
 
-from kvorum import clock
 from kvorum.client import Client, PrefixCache
 from kvorum.datadir.amend import bump_revision_to
 from kvorum.embed import Member
@@ -27,6 +26,7 @@ from kvorum.proto.rpc_pb2 import (
     WatchCreateRequest,
     WatchRequest,
 )
+from kvorum.runtime import clock
 from kvorum.server.maintenance import index_saver, scrubber
 from kvorum.server.scheduling.long_reads import LongRead, await_response
 from kvorum.storage.backend import Backend

@@ -9,7 +9,7 @@ import pytest
 
 from kvorum import AsyncEtcd, ClientClosedError, ClientOptions, Etcd, UnavailableError
 from kvorum.client import Client, PrefixCache
-from kvorum.shutdown import run_to_completion
+from kvorum.runtime.shutdown import run_to_completion
 from tests.support.cancelling import is_cancelled_at
 from tests.support.rounds import slow
 from tests.support.servers import free_port

@@ -6,7 +6,6 @@ from random import Random
 
 import pytest
 
-from kvorum.clock import unix_ms
 from kvorum.ops.cluster_status import ClusterView, MemberView
 from kvorum.ops.doctor.checks import run_checks
 from kvorum.ops.doctor.event_loop import CPU, STALLS, judge_event_loop
@@ -16,6 +15,7 @@ from kvorum.ops.http_probes import HttpProbe, parse_metrics, quantile_s
 from kvorum.ops.verify.comparison import Comparison
 from kvorum.ops.verify.verdict import SAME, Verdict
 from kvorum.proto.rpc_pb2 import AlarmMember, ResponseHeader, StatusResponse
+from kvorum.runtime.clock import unix_ms
 from tests.support.seeds import seeds
 
 GB = 1_000_000_000

@@ -6,13 +6,13 @@ from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
 from pathlib import Path
 from typing import Any
 
-from kvorum.clock import monotonic_s
 from kvorum.cluster.bootstrap import bootstrap
 from kvorum.errors import KvorumError
 from kvorum.logs.logger import NO_LOG
 from kvorum.proto.raftpb import Message, MessageType
 from kvorum.proto.rpc_pb2 import Compare, PutRequest, RequestOp, TxnRequest
 from kvorum.raft import election
+from kvorum.runtime.clock import monotonic_s
 from kvorum.server.bootstrap import open_member
 from kvorum.server.interfaces.peers import NoPeers, PeerError, RaftHandler
 from kvorum.server.server import EtcdServer

@@ -31,7 +31,7 @@ from kvorum.logs.outputs import early_logger
 from kvorum.logs.python_warnings import route_warnings
 from kvorum.proxy.discovery import discover
 from kvorum.proxy.proxy import Proxy, ProxyOptions
-from kvorum.threads import start_call
+from kvorum.runtime.threads import start_call
 from kvorum.tls.contexts import TlsServer
 from kvorum.tls.handshakes import Secured
 from kvorum.tls.info import TlsInfo

@@ -25,9 +25,9 @@ from kvorum.errors import KvorumError
 from kvorum.logs.logger import Logger
 from kvorum.logs.outputs import early_logger
 from kvorum.logs.python_warnings import route_warnings
+from kvorum.runtime.threads import NO_THREAD
 from kvorum.server.server import RemovedError
 from kvorum.storage.lmdb import is_lmdb
-from kvorum.threads import NO_THREAD
 
 _SIGNALS = (signal.SIGTERM, signal.SIGINT)
 _START_S = 90

@@ -12,7 +12,7 @@ from kvorum.logs.logger import Logger
 from kvorum.logs.streams import QueuedStderr
 from kvorum.resolving import resolve
 from kvorum.rpc.listener import bind
-from kvorum.threads import NO_THREAD
+from kvorum.runtime.threads import NO_THREAD
 
 
 def unblock_stderr() -> None:

@@ -10,8 +10,8 @@ from collections.abc import Sequence
 from kvorum.cli.etcd.process import unblock_stderr
 from kvorum.cli.shared.cobra import Group
 from kvorum.cli.shared.program import run_main, run_program
-from kvorum.garbage import collecting_garbage
 from kvorum.logs.outputs import Log, early_logger
+from kvorum.runtime.garbage import collecting_garbage
 
 _HERE = "kvorum.cli.etcd.proxy_commands"
 

@@ -26,7 +26,7 @@ from kvorum.client.calls import methods
 from kvorum.client.calls.endpoint import parse_endpoint
 from kvorum.client.calls.transport import FirstAttempt
 from kvorum.errors import NoLeaderError, WireError
-from kvorum.garbage import collecting_garbage
+from kvorum.runtime.garbage import collecting_garbage
 lazy from kvorum.cli.etcdctl.connection_errors import describe_attempt
 
 Body = Callable[["Session"], Awaitable[None]]

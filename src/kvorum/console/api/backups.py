@@ -5,7 +5,6 @@ import shlex
 from functools import partial
 from itertools import pairwise
 
-from kvorum.clock import unix_ms
 from kvorum.console.api.call import Call, Document, Documents
 from kvorum.console.cluster_id import require_shown
 from kvorum.errors import ConfigError, WireError
@@ -25,6 +24,7 @@ from kvorum.ops.backup.stores.store import Store
 from kvorum.ops.cluster_status import member_client
 from kvorum.ops.connection_errors import reason_of
 from kvorum.ops.recovery.point_in_time import RestoreTarget, find_backups
+from kvorum.runtime.clock import unix_ms
 
 BACKUPS_MAX = 500
 """Older backups count towards the ranges, but are not listed."""

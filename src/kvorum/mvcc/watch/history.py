@@ -12,7 +12,6 @@ from array import array
 from bisect import bisect_left, bisect_right
 from typing import TYPE_CHECKING, Final, final
 
-from kvorum.clock import monotonic_s, read_deadline_s
 from kvorum.errors import CompactedError
 from kvorum.mvcc.history import event_of, frame_of
 from kvorum.mvcc.keyvalue import key_of
@@ -20,6 +19,7 @@ from kvorum.mvcc.revision import first_row, is_tombstone, main_of
 from kvorum.mvcc.watch.index import FRAGMENT, NO_DELETE, NO_PUT, PREV_KV
 from kvorum.mvcc.watch.response import EventResponse
 from kvorum.mvcc.work import INLINE_STEPS_MAX
+from kvorum.runtime.clock import monotonic_s, read_deadline_s
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Iterator, Sequence

@@ -8,8 +8,8 @@ import os
 import subprocess
 from pathlib import Path
 
-from kvorum.children import module_command, module_environment
 from kvorum.ops.errors import OperationError
+from kvorum.runtime.children import module_command, module_environment
 
 
 def run_offline_member(*arguments: str | Path, timeout_s: float | None = None) -> str:

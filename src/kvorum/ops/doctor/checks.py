@@ -6,7 +6,6 @@ from datetime import UTC, datetime
 from pathlib import Path
 
 from kvorum.client import TlsOptions
-from kvorum.clock import unix_ms
 from kvorum.golang.quote import quote
 from kvorum.golang.text import format_size
 from kvorum.ops.cluster_status import MemberView
@@ -20,6 +19,7 @@ from kvorum.ops.quota import reported_quota, sizes_of
 from kvorum.ops.upgrade.preflight import check_upgrade, next_version
 from kvorum.proto.rpc_pb2 import StatusResponse
 from kvorum.rules.defrag import HOURS_WARNED, USAGE_WARNED, Sizes
+from kvorum.runtime.clock import unix_ms
 from kvorum.tls.pem import read_chain
 
 OK, NOTE, UNKNOWN, WARNING, PROBLEM = Severity

@@ -23,7 +23,7 @@ from kvorum.ops.keys.reader import (
 )
 from kvorum.ops.keys.replay_cost import warn_of_replay
 from kvorum.proto.kv_pb2 import Event, KeyValue
-from kvorum.threads import start_call
+from kvorum.runtime.threads import start_call
 
 if TYPE_CHECKING:  # a dataclass would load a lazy type of its field
     from kvorum.ops.archive.archive import Archive

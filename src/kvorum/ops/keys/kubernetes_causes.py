@@ -14,7 +14,6 @@ from datetime import datetime
 from typing import Any, Final
 
 from kvorum.client import Client
-from kvorum.clock import unix_ms
 from kvorum.golang.quote import quote
 from kvorum.ops.errors import RefusedError
 from kvorum.ops.keys.deletions import (
@@ -45,6 +44,7 @@ from kvorum.ops.keys.reader import KeyAt, oldest_revision, read, read_current
 from kvorum.ops.keys.undelete import SEE_DELETIONS, Selection
 from kvorum.proto.kv_pb2 import KeyValue
 from kvorum.proto.ranges import prefix_range
+from kvorum.runtime.clock import unix_ms
 
 EVENT: Final = "it is an Event"
 _BY_CONTROLLER: Final = "its controller makes a new one"

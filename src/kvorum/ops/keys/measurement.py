@@ -4,7 +4,6 @@ import asyncio
 from contextlib import aclosing, suppress
 
 from kvorum.client import Client
-from kvorum.clock import since_boot_s
 from kvorum.errors import CompactedError, WireError
 from kvorum.ops.keys.browse import Browser, intersect
 from kvorum.ops.keys.history_scan import HistoryScan
@@ -12,6 +11,7 @@ from kvorum.ops.keys.pager import Range
 from kvorum.ops.keys.reader import oldest_revision
 from kvorum.ops.keys.usage_tree import UsageTree
 from kvorum.proto.ranges import from_key_range
+from kvorum.runtime.clock import since_boot_s
 
 KEPT_MAX = 3
 

@@ -17,13 +17,13 @@ from pathlib import Path
 from typing import Final
 
 from kvorum.client import TlsOptions
-from kvorum.clock import monotonic_s
 from kvorum.errors import ConfigError
 from kvorum.ops.errors import OperationError, ProgressCallback
 from kvorum.ops.http_probes import presented_certificate
 from kvorum.ops.pod import kubernetes
 from kvorum.ops.pod.crl import HAS_CRL
 from kvorum.ops.pod.release import read_replicas
+from kvorum.runtime.clock import monotonic_s
 from kvorum.tls.authority import Authority, Usage
 from kvorum.tls.der import Cert
 from kvorum.tls.history import History

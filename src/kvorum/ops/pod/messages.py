@@ -3,7 +3,6 @@
 import asyncio
 from typing import Final
 
-from kvorum.clock import monotonic_s
 from kvorum.datadir.raft_state import read_raft_state
 from kvorum.errors import KvorumError
 from kvorum.ops.errors import ProgressCallback
@@ -11,6 +10,7 @@ from kvorum.ops.pod.decision import Action
 from kvorum.ops.pod.facts import Facts
 from kvorum.ops.pod.release import REPLICAS_MAX
 from kvorum.ops.pod.settings import PodSettings
+from kvorum.runtime.clock import monotonic_s
 
 ADVICE_AFTER_S: Final = 60.0
 POSITION_AGE_S_MAX: Final = 20.0

@@ -26,7 +26,7 @@ from kvorum.ops.upgrade.process_lookup import find_process
 from kvorum.ops.upgrade.swaps import BinarySwap, resume_swap
 from kvorum.ops.upgrade.target import Target
 from kvorum.proto.versions import Version, parse_version
-from kvorum.threads import start_call
+from kvorum.runtime.threads import start_call
 
 Check = Callable[[], str | None]
 

@@ -4,7 +4,7 @@ import asyncio
 from collections.abc import Callable
 from typing import Final
 
-from kvorum.threads import start_serial_executor
+from kvorum.runtime.threads import start_serial_executor
 
 RECORDS_MAX: Final = 4
 """Each pending record holds a parsed request, of up to 100 MB."""

@@ -3,13 +3,13 @@
 from collections import deque
 from typing import Any
 
-from kvorum.clock import monotonic_s
 from kvorum.errors import Code, WireError, status_of
 from kvorum.proto.rpc_pb2 import WatchCreateRequest, WatchRequest, WatchResponse
 from kvorum.rpc.audit.denials import denial_code
 from kvorum.rpc.grpc.calls import Call, CallHandler, ClosedHandler, StreamMethod
 from kvorum.rpc.grpc.frames import HEAD_BYTES
 from kvorum.rpc.metrics.calls import Audit, Client, EndedCall
+from kvorum.runtime.clock import monotonic_s
 
 
 class AuditedStream:

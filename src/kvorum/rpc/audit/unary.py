@@ -7,12 +7,12 @@ import asyncio
 from collections.abc import Awaitable
 from typing import Any
 
-from kvorum.clock import monotonic_s
 from kvorum.errors import Code, WireError, status_of
 from kvorum.rpc.grpc.calls import SettledMethod
 from kvorum.rpc.grpc.counted import AsWireError
 from kvorum.rpc.grpc.large_requests import is_large_txn
 from kvorum.rpc.metrics.calls import CallMetrics, Client, EndedCall
+from kvorum.runtime.clock import monotonic_s
 from kvorum.server.scheduling.long_response import LongResponse
 
 

@@ -17,7 +17,6 @@ from typing import Any, Final
 
 from google.protobuf.message import Error as ProtobufError
 
-from kvorum.children import module_command, module_environment
 from kvorum.errors import Code, StatusError, UnavailableError
 from kvorum.proto.rpc_pb2 import TxnRequest
 from kvorum.proto.versions import Version
@@ -28,6 +27,7 @@ from kvorum.rpc.gateway.routes import routes
 from kvorum.rpc.grpc.frames import too_large
 from kvorum.rpc.grpc.large_requests import is_large_txn, parse_inline, parse_txn
 from kvorum.rpc.metrics.calls import Audit
+from kvorum.runtime.children import module_command, module_environment
 from kvorum.server.scheduling.fair_semaphore import FairSemaphore
 from kvorum.server.scheduling.time_budget import current_client
 

@@ -18,9 +18,9 @@ from typing import Any, Final
 from google.protobuf.descriptor import Descriptor, EnumDescriptor, FieldDescriptor
 from google.protobuf.message_factory import GetMessageClass
 
-from kvorum.clock import monotonic_s
 from kvorum.proto.strict import BYTES
 from kvorum.proto.wire import read_varint
+from kvorum.runtime.clock import monotonic_s
 from kvorum.server.scheduling.time_budget import STEP_S, next_turn
 
 Writer = Callable[[Any], bytes]

@@ -7,11 +7,11 @@ import asyncio
 from collections.abc import Iterator
 from typing import Any
 
-from kvorum.clock import monotonic_s
 from kvorum.errors import KvorumError
 from kvorum.rpc.gateway.encode import json_of_parts
 from kvorum.rpc.grpc import large_responses
 from kvorum.rpc.http.exchange import Exchange
+from kvorum.runtime.clock import monotonic_s
 from kvorum.server.scheduling.long_response import LongResponse
 from kvorum.server.scheduling.time_budget import STEP_S, call_in_turn, current_client
 

@@ -11,7 +11,6 @@ from collections.abc import Callable, Sequence
 from functools import partial
 from typing import Any, Final
 
-from kvorum.clock import monotonic_s
 from kvorum.errors import Code, DeadlineError, StatusError, WireError, drop_tracebacks
 from kvorum.rpc.gateway.body import Reservation, body_too_large
 from kvorum.rpc.gateway.decoder import BodyError, from_protobuf, is_cheap
@@ -26,6 +25,7 @@ from kvorum.rpc.grpc.metadata import Metadata
 from kvorum.rpc.http.exchange import Exchange
 from kvorum.rpc.http.messages import HttpRequest
 from kvorum.rpc.metrics.calls import Client
+from kvorum.runtime.clock import monotonic_s
 from kvorum.server.scheduling.time_budget import STEP_S, current_client, turn
 lazy from kvorum.rpc.gateway.gateway import Gateway
 lazy from kvorum.rpc.gateway.routes import Route

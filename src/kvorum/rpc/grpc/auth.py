@@ -13,10 +13,10 @@ from collections.abc import Awaitable, Callable, Mapping
 from functools import partial
 from typing import Any, Final, Protocol
 
-from kvorum.clock import monotonic_s
 from kvorum.errors import TooManyRequestsError, WireError
 from kvorum.http2.headers import Headers
 from kvorum.rpc.grpc.calls import Call, StreamMethod, UnaryMethod
+from kvorum.runtime.clock import monotonic_s
 from kvorum.server.interfaces.clients import (
     AuthGate,
     AuthState,

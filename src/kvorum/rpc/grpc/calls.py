@@ -13,7 +13,6 @@ from typing import Any, Final, Protocol
 
 from google.protobuf.message import DecodeError as ProtobufDecodeError
 
-from kvorum.clock import monotonic_s
 from kvorum.errors import (
     Code,
     CorruptionError,
@@ -43,6 +42,7 @@ from kvorum.rpc.grpc.metadata import (
 from kvorum.rpc.grpc.responses import ok_block, start_block, status_block, trailers_only_block
 from kvorum.rpc.metrics.calls import CallMetrics, Client, MethodMetrics
 from kvorum.rpc.options import RpcConfig
+from kvorum.runtime.clock import monotonic_s
 from kvorum.server.interfaces.clients import AuthState, ReadResponse, Response
 from kvorum.server.scheduling.fair_semaphore import FairSemaphore
 from kvorum.server.scheduling.long_response import LongResponse

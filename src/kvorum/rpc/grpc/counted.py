@@ -8,7 +8,6 @@ import asyncio
 from collections.abc import Awaitable, Callable, Sequence
 from typing import Any
 
-from kvorum.clock import monotonic_s
 from kvorum.errors import Code, WireError, status_of
 from kvorum.rpc.grpc.calls import (
     Call,
@@ -20,6 +19,7 @@ from kvorum.rpc.grpc.calls import (
 )
 from kvorum.rpc.grpc.frames import HEAD_BYTES
 from kvorum.rpc.metrics.calls import MethodMetrics
+from kvorum.runtime.clock import monotonic_s
 from kvorum.server.interfaces.coroutines import cancel_and_forget
 from kvorum.server.scheduling.long_reads import await_response
 from kvorum.server.scheduling.long_response import LongResponse

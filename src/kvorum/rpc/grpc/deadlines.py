@@ -8,7 +8,7 @@ not, so expiring one sweep late is harmless.
 import asyncio
 from typing import Final, Protocol
 
-from kvorum.clock import monotonic_s
+from kvorum.runtime.clock import monotonic_s
 
 SWEEP_S: Final = 0.05
 """Interval between sweeps, while any call has a deadline."""

@@ -7,11 +7,11 @@ would not protect the event loop: the parser keeps the GIL.
 from collections.abc import Iterator
 from typing import Any, Final
 
-from kvorum.clock import monotonic_s
 from kvorum.errors import Code, StatusError
 from kvorum.proto import strict
 from kvorum.proto.rpc_pb2 import MemberAddRequest, MemberUpdateRequest, TxnRequest, WatchRequest
 from kvorum.rpc.metrics.calls import Audit
+from kvorum.runtime.clock import monotonic_s
 from kvorum.server.scheduling.fair_semaphore import FairSemaphore
 from kvorum.server.scheduling.time_budget import STEP_S, current_client, next_turn
 

@@ -9,12 +9,12 @@ each. A client that waits for the member is not slow.
 
 from typing import Final
 
-from kvorum.clock import monotonic_s
 from kvorum.errors import CompactedError, CorruptionError, KvorumError
 from kvorum.http2.errors import ErrorCode
 from kvorum.http2.streams import Stream
 from kvorum.rpc.grpc.deadlines import Deadlines
 from kvorum.rpc.grpc.responses import ok_block, start_block
+from kvorum.runtime.clock import monotonic_s
 from kvorum.server.scheduling.long_response import LongResponse
 from kvorum.server.scheduling.time_budget import call_in_turn, current_client
 

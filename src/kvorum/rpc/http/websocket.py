@@ -21,10 +21,10 @@ from wsproto.events import BytesMessage, CloseConnection, Event, Ping, TextMessa
 from wsproto.frame_protocol import CloseReason
 from wsproto.utilities import LocalProtocolError, RemoteProtocolError
 
-from kvorum.clock import monotonic_s
 from kvorum.http2.streams import Receiver
 from kvorum.rpc.http.exchange import FixedReceiver, HeaderList
 from kvorum.rpc.http.messages import HttpRequest, HttpResponse
+from kvorum.runtime.clock import monotonic_s
 from kvorum.server.scheduling.time_budget import STEP_S, call_in_turn, current_client
 lazy from kvorum.rpc.http.http1 import Http1Connection
 lazy from kvorum.rpc.http.router import Router

@@ -15,8 +15,8 @@ from collections.abc import Mapping
 from pathlib import Path
 from typing import Any, Final
 
-from kvorum.clock import unix_ms
 from kvorum.logs.line_queue import count_dropped_lines
+from kvorum.runtime.clock import unix_ms
 from kvorum.server.interfaces.metrics import Labelled, Summary, Value, Values
 
 _PROC: Final = Path("/proc/self")

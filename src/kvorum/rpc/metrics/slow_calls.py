@@ -14,7 +14,6 @@ Source: log lines of 3.5.1 at level debug.
 from datetime import UTC, datetime
 from typing import Any
 
-from kvorum.clock import unix_ms
 from kvorum.golang.text import duration_text
 from kvorum.logs.logger import Level, Logger
 from kvorum.proto import strict
@@ -28,6 +27,7 @@ from kvorum.proto.rpc_pb2 import (
     TxnResponse,
 )
 from kvorum.rpc.metrics.calls import Describe, EndedCall
+from kvorum.runtime.clock import unix_ms
 from kvorum.server.metrics.request_text import request_text
 from kvorum.server.scheduling.long_response import LongResponse
 

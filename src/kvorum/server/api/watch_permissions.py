@@ -18,12 +18,12 @@ from typing import Final, final
 
 from kvorum.auth import AuthInfo, AuthStore
 from kvorum.auth.account import Account
-from kvorum.clock import monotonic_s
 from kvorum.errors import CorruptionError, PermissionDeniedError, StatusError
 from kvorum.logs.logger import Logger
 from kvorum.mvcc.watch.stream import Watcher, WatchStream
 from kvorum.proto.alarms import damage_status
 from kvorum.proto.rpc_pb2 import WatchCreateRequest
+from kvorum.runtime.clock import monotonic_s
 from kvorum.server.api.authorization import Access, status_text
 from kvorum.server.apply.state import State
 from kvorum.server.interfaces.clients import WatchSink, reopen_error

@@ -7,12 +7,12 @@ import asyncio
 from collections.abc import Callable
 from typing import Any, Final
 
-from kvorum.clock import monotonic_s
 from kvorum.cluster.member import Member
 from kvorum.datadir.stored_state import encode_conf_state
 from kvorum.errors import CompactedError, DecodeError, WireError
 from kvorum.proto.raftpb import ConfChange, ConfState, Entry, EntryType
 from kvorum.raft import ConfChangeError
+from kvorum.runtime.clock import monotonic_s
 from kvorum.server.apply.state import State
 from kvorum.server.interfaces.proposal import Proposal, end_all
 from kvorum.server.metrics.counters import MemberCounters

@@ -14,7 +14,6 @@ from typing import Any, Final
 
 from kvorum.auth import ROOT, AuthInfo, Authorizer, AuthStore
 from kvorum.auth.simple_token import SimpleTokens
-from kvorum.clock import monotonic_s
 from kvorum.cluster.versions import DOWNGRADES_SINCE, LOWERED_FIRST_SINCE, check_not_downgraded
 from kvorum.golang.text import duration_text, format_size
 from kvorum.lease import Lessor
@@ -31,6 +30,7 @@ from kvorum.mvcc.watch.interfaces import WatchLimits
 from kvorum.proto import entries
 from kvorum.proto.capabilities import LEASE_PERMISSIONS, Capability
 from kvorum.proto.versions import Version
+from kvorum.runtime.clock import monotonic_s
 from kvorum.server.apply.alarms import Alarms
 from kvorum.server.apply.applier import Applier, AuthorizedApply
 from kvorum.server.apply.compaction_pace import COMPACTION_POLL_S, CompactionPace

@@ -3,11 +3,11 @@
 import asyncio
 from collections.abc import Awaitable, Callable
 
-from kvorum.clock import monotonic_s
 from kvorum.errors import Code, CorruptionError, StatusError, describe_error
 from kvorum.mvcc.hashing import hash_database
 from kvorum.mvcc.store import Store
 from kvorum.proto.alarms import data_loss_status
+from kvorum.runtime.clock import monotonic_s
 from kvorum.server.metrics.counters import MemberCounters
 from kvorum.server.scheduling.time_budget import Background, next_turn
 from kvorum.storage.bbolt import BoltFile

@@ -10,9 +10,9 @@ from collections.abc import Callable
 from datetime import UTC, datetime
 from typing import Final
 
-from kvorum.clock import unix_ms
 from kvorum.logs.logger import Logger
 from kvorum.rules.schedule import Schedule
+from kvorum.runtime.clock import unix_ms
 from kvorum.server.interfaces.peers import DefragReason, PeerError
 from kvorum.server.maintenance.remote_defrag import Databases
 

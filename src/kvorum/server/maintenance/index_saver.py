@@ -20,7 +20,6 @@ from contextlib import ExitStack
 from pathlib import Path
 from typing import BinaryIO, Final
 
-from kvorum.clock import monotonic_s
 from kvorum.datadir.stored_state import TEMP_PREFIX
 from kvorum.durable import discard, fsync_directory
 from kvorum.errors import CorruptionError
@@ -29,8 +28,9 @@ from kvorum.logs.logger import Logger
 from kvorum.mvcc.saved_index import MARK_BYTES, Saving
 from kvorum.mvcc.store import Store
 from kvorum.pinned import name_files
+from kvorum.runtime.clock import monotonic_s
+from kvorum.runtime.shutdown import run_to_completion
 from kvorum.server.scheduling.time_budget import Background, next_turn
-from kvorum.shutdown import run_to_completion
 from kvorum.storage.buckets import KEY
 from kvorum.storage.committer import CommitFailedError
 from kvorum.storage.new_database import open_private

@@ -3,11 +3,11 @@
 import asyncio
 from typing import NamedTuple
 
-from kvorum.clock import monotonic_s
 from kvorum.errors import CorruptionError
 from kvorum.mvcc.hashing import HashKV
 from kvorum.mvcc.store import Store
 from kvorum.proto.alarms import data_loss_status
+from kvorum.runtime.clock import monotonic_s
 from kvorum.server.apply.compaction_pace import COMPACTION_POLL_S
 from kvorum.server.metrics.counters import MemberCounters
 from kvorum.server.scheduling.time_budget import Background, next_turn

@@ -17,12 +17,12 @@ from collections.abc import Awaitable, Callable, Mapping
 from contextlib import suppress
 from typing import Final
 
-from kvorum.clock import monotonic_s
 from kvorum.cluster.member import Member
 from kvorum.errors import CompactedError, WireError
 from kvorum.logs.logger import Logger
 from kvorum.proto.rpc_pb2 import NOSPACE
 from kvorum.rules.defrag import USAGE_DISARMED
+from kvorum.runtime.clock import monotonic_s
 from kvorum.server.apply.alarms import Alarms
 from kvorum.server.interfaces.peers import DatabaseState, DefragReason, PeerError
 from kvorum.server.maintenance.remote_defrag import Databases

@@ -9,10 +9,10 @@ from collections import deque
 from collections.abc import Callable
 from typing import Final
 
-from kvorum.clock import monotonic_s
 from kvorum.golang.text import format_size
 from kvorum.logs.logger import Logger
 from kvorum.rules.defrag import HOURS_WARNED, USAGE_WARNED, Sizes
+from kvorum.runtime.clock import monotonic_s
 from kvorum.server.interfaces.metrics import Values
 
 POLL_INTERVAL_S: Final = 60.0

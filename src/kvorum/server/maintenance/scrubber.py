@@ -9,18 +9,18 @@ from collections.abc import Awaitable, Callable, Generator
 from contextlib import suppress
 from typing import Final
 
-from kvorum.clock import monotonic_s, unix_ms
 from kvorum.errors import CorruptionError, StoppedError
 from kvorum.logs.logger import Logger
 from kvorum.mvcc.lost_rows import mark_lost_rows
 from kvorum.mvcc.store import Store
+from kvorum.runtime.clock import monotonic_s, unix_ms
+from kvorum.runtime.threads import start_call
 from kvorum.server.interfaces.metrics import Values
 from kvorum.server.maintenance.damage import Damage
 from kvorum.server.scheduling.steps import run_steps
 from kvorum.server.scheduling.time_budget import Background, next_turn
 from kvorum.storage.bbolt.scrub import scrub_step
 from kvorum.storage.buckets import BUCKETS, Bucket
-from kvorum.threads import start_call
 
 START_DELAY_S: Final = 5.0
 """The clients that reconnect after a start go first."""

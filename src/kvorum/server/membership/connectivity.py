@@ -6,8 +6,8 @@ Source: etcd server (cluster_util, isConnected…Since); docs/facts/peer.md, "Re
 from collections.abc import Callable, Iterable
 from typing import Final
 
-from kvorum.clock import monotonic_s
 from kvorum.cluster.member import Member
+from kvorum.runtime.clock import monotonic_s
 
 HEALTHY_S: Final = 5.0
 """How long a member must have been connected to count as healthy. Source: etcd (HealthInterval)."""

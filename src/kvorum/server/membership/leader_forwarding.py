@@ -15,7 +15,6 @@ import asyncio
 from collections.abc import Awaitable, Callable
 from typing import Final, Protocol
 
-from kvorum.clock import monotonic_s
 from kvorum.cluster.member import Member
 from kvorum.cluster.members import Cluster
 from kvorum.errors import (
@@ -32,6 +31,7 @@ from kvorum.errors import (
     WireError,
     drop_tracebacks,
 )
+from kvorum.runtime.clock import monotonic_s
 from kvorum.server.interfaces.clients import LeaseTtl
 from kvorum.server.interfaces.peers import (
     PeerApiClient,

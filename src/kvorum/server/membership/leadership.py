@@ -9,7 +9,6 @@ from collections.abc import Callable, Collection
 from math import inf
 from typing import Final, Protocol
 
-from kvorum.clock import monotonic_s
 from kvorum.cluster.ids import hex_id
 from kvorum.cluster.member import Member
 from kvorum.cluster.members import Cluster
@@ -26,6 +25,7 @@ from kvorum.errors import (
 )
 from kvorum.golang.text import duration_text
 from kvorum.logs.logger import Logger
+from kvorum.runtime.clock import monotonic_s
 from kvorum.server.membership.connectivity import Connectivity
 from kvorum.server.options import ServerOptions
 

@@ -10,7 +10,6 @@ import asyncio
 from collections.abc import Callable, Sequence
 from typing import Final, Protocol
 
-from kvorum.clock import monotonic_s, unix_ms
 from kvorum.cluster.ids import added_member_id, hex_id
 from kvorum.cluster.member import Member
 from kvorum.cluster.members import (
@@ -36,6 +35,7 @@ from kvorum.proto.capabilities import BASELINE, CONF_CHANGES
 from kvorum.proto.raftpb import ConfChange, ConfChangeType
 from kvorum.proto.versions import Version
 from kvorum.raft import ProposalDroppedError
+from kvorum.runtime.clock import monotonic_s, unix_ms
 from kvorum.server.membership.connectivity import Connectivity
 
 READY_PERCENT: Final = 90

@@ -31,8 +31,8 @@ from sys import _current_frames
 from types import FrameType
 from typing import Final
 
-from kvorum.clock import monotonic_s
 from kvorum.proto.raftpb import Message
+from kvorum.runtime.clock import monotonic_s
 
 STALL_S_MAX: Final = 20.0
 """The longest stall that is bridged.

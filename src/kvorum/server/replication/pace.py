@@ -8,7 +8,7 @@ import asyncio
 from collections.abc import Callable
 from typing import Final
 
-from kvorum.clock import run_queue_s
+from kvorum.runtime.clock import run_queue_s
 
 GAP_S_MAX: Final = 0.015
 """The gap of a loop that does nothing but wait for a core. It shrinks with that share of time."""

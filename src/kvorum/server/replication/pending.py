@@ -6,7 +6,6 @@ same object, so a lookup costs one hash.
 
 from collections.abc import Callable
 
-from kvorum.clock import monotonic_s
 from kvorum.errors import (
     DeadlineError,
     NoLeaderError,
@@ -14,6 +13,7 @@ from kvorum.errors import (
     TimeoutLeaderFailError,
     WireError,
 )
+from kvorum.runtime.clock import monotonic_s
 from kvorum.server.interfaces.proposal import ApplyMethod, Proposal
 
 

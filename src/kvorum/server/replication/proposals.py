@@ -4,12 +4,12 @@ import asyncio
 from collections.abc import Callable
 from typing import Any
 
-from kvorum.clock import monotonic_s
 from kvorum.cluster.ids import RequestIds
 from kvorum.errors import DecodeError, RequestTooLargeError, malformed
 from kvorum.proto import capabilities, entries
 from kvorum.proto.raft_internal_pb2 import InternalRaftRequest
 from kvorum.proto.versions import Version
+from kvorum.runtime.clock import monotonic_s
 from kvorum.server.interfaces.proposal import ApplyMethod, Proposal
 from kvorum.server.options import ServerOptions
 from kvorum.server.replication.node import Node

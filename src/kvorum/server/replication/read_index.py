@@ -13,8 +13,8 @@ from collections import deque
 from collections.abc import Callable, Coroutine
 from typing import Any
 
-from kvorum.clock import monotonic_s
 from kvorum.errors import RequestTimeoutError, UserEmptyError, WireError
+from kvorum.runtime.clock import monotonic_s
 from kvorum.server.interfaces.clients import ReadResponse
 from kvorum.server.interfaces.coroutines import completion_of
 from kvorum.server.metrics.slow import SlowRequests

@@ -7,8 +7,8 @@ the next round.
 from collections.abc import Callable
 from typing import Final, Protocol
 
-from kvorum.clock import monotonic_s
 from kvorum.raft import RawNode
+from kvorum.runtime.clock import monotonic_s
 
 READ_RETRY_S: Final = 0.5
 """The retry interval of ReadIndex requests. Source: etcd (readIndexRetryTime)."""

@@ -14,9 +14,9 @@ from dataclasses import dataclass
 from math import inf
 from typing import Final
 
-from kvorum.clock import monotonic_s
 from kvorum.raft import NO_LIMIT, MemoryStorage
 from kvorum.raft.sizes import payload_bytes
+from kvorum.runtime.clock import monotonic_s
 
 RELEASE_DELAY_S: Final = 30.0
 """The time to catch up after a snapshot. Source: etcd (releaseDelayAfterSnapshot)."""

@@ -14,8 +14,8 @@ from collections.abc import Awaitable, Callable, Sequence
 from queue import SimpleQueue
 from typing import Any, Final
 
-from kvorum.clock import monotonic_s
 from kvorum.proto.raftpb import Entry, HardState
+from kvorum.runtime.clock import monotonic_s
 from kvorum.wal import Wal
 from kvorum.wal.writer import WalFailedError
 

@@ -9,7 +9,6 @@ from typing import Any, Final, Protocol
 
 from kvorum.auth import AuthStore
 from kvorum.base.histogram import Histogram
-from kvorum.clock import monotonic_s, read_deadline_s
 from kvorum.errors import AnswerTooLargeError, UserEmptyError, WireError
 from kvorum.mvcc import requests
 from kvorum.mvcc.checks import SINGLE_KEYS_MAX
@@ -21,6 +20,7 @@ from kvorum.proto.rpc_pb2 import (
     RangeRequest,
     TxnRequest,
 )
+from kvorum.runtime.clock import monotonic_s, read_deadline_s
 from kvorum.server.scheduling.long_reads import LongRead, LongReads
 from kvorum.server.scheduling.time_budget import has_long_work
 

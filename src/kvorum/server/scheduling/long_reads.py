@@ -38,11 +38,11 @@ from functools import partial
 from itertools import islice, takewhile
 from typing import Any, Final
 
-from kvorum.clock import monotonic_s, read_deadline_s
 from kvorum.errors import Code, LongReadRefusedError, StatusError, WireError
 from kvorum.mvcc.long_reads import STEP_BYTES, Steps
 from kvorum.mvcc.response_body import Chunks, ResponseBody
 from kvorum.mvcc.store import Store
+from kvorum.runtime.clock import monotonic_s, read_deadline_s
 from kvorum.server.scheduling.long_response import LongResponse, abandon
 from kvorum.server.scheduling.time_budget import call_in_turn, current_client
 from kvorum.server.scheduling.unsent import UnsentResponses

@@ -30,9 +30,9 @@ from kvorum.errors import CorruptionError
 from kvorum.mvcc.index import KeyIndex
 from kvorum.mvcc.restore import StoredIndex, free_incrementally, read_index
 from kvorum.proto.raftpb import Snapshot
+from kvorum.runtime.shutdown import run_to_completion
 from kvorum.server.scheduling.steps import run_steps
 from kvorum.server.scheduling.time_budget import Background
-from kvorum.shutdown import run_to_completion
 from kvorum.storage.backend import Backend
 from kvorum.storage.bbolt import BoltFile
 from kvorum.storage.bbolt.engine import Engine

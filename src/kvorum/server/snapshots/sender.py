@@ -16,10 +16,10 @@ from collections.abc import Callable
 from typing import Final
 
 from kvorum.base.histogram import Histogram
-from kvorum.clock import monotonic_s
 from kvorum.errors import Code, StatusError, StoppedError, WireError
 from kvorum.golang.text import format_size
 from kvorum.logs.logger import Logger
+from kvorum.runtime.clock import monotonic_s
 from kvorum.server.workers.output import WorkerOutput
 from kvorum.server.workers.pool import start_reader, wait_committed, worker_failure
 from kvorum.server.workers.snapshot import HEAD, Format

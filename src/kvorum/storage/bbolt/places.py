@@ -9,7 +9,7 @@ from collections.abc import Callable, Iterator, Sequence
 from struct import Struct
 from typing import Final, final
 
-from kvorum.clock import read_deadline_s
+from kvorum.runtime.clock import read_deadline_s
 from kvorum.storage.bbolt.cursor import Cursor
 from kvorum.storage.bbolt.pages import Pages, row_checksum
 

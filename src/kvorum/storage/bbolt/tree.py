@@ -6,7 +6,7 @@ from collections.abc import Iterator
 from operator import itemgetter
 from typing import Final
 
-from kvorum.clock import monotonic_s, read_deadline_s
+from kvorum.runtime.clock import monotonic_s, read_deadline_s
 from kvorum.storage.bbolt.format import BRANCH, BUCKET_FLAG
 from kvorum.storage.bbolt.packed_rows import PackedRows
 from kvorum.storage.bbolt.pages import (

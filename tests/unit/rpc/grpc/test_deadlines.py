@@ -4,9 +4,9 @@ import asyncio
 
 import pytest
 
-from kvorum.clock import monotonic_s
 from kvorum.rpc.grpc import deadlines as module
 from kvorum.rpc.grpc.deadlines import Deadlines
+from kvorum.runtime.clock import monotonic_s
 from tests.support.waiting import TIMEOUT_S
 
 

@@ -6,7 +6,6 @@ from typing import Any
 
 import pytest
 
-from kvorum.clock import monotonic_s
 from kvorum.errors import (
     BadLeaderTransfereeError,
     LearnerNotReadyError,
@@ -22,6 +21,7 @@ from kvorum.errors import (
     TimeoutLeaderFailError,
     WireError,
 )
+from kvorum.runtime.clock import monotonic_s
 from kvorum.server.interfaces.clients import LeaseTtl
 from kvorum.server.interfaces.peers import PeerError, PeerRefusedError
 from kvorum.server.membership.connectivity import Connectivity

@@ -8,7 +8,6 @@ from typing import Any
 
 import pytest
 
-from kvorum.clock import monotonic_s
 from kvorum.cluster.members import Cluster
 from kvorum.errors import (
     LearnerNotReadyError,
@@ -26,6 +25,7 @@ from kvorum.logs.logger import NO_LOG
 from kvorum.proto.raftpb import ConfChange
 from kvorum.proto.versions import Version
 from kvorum.raft import DropReason, ProposalDroppedError
+from kvorum.runtime.clock import monotonic_s
 from kvorum.server.membership.connectivity import HEALTHY_S, Connectivity
 from kvorum.server.membership.reconfiguration import Reconfiguration
 from tests.support.waiting import TIMEOUT_S, async_wait_until

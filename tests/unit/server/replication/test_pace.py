@@ -6,7 +6,7 @@ from types import SimpleNamespace
 
 import pytest
 
-from kvorum import clock
+from kvorum.runtime import clock
 from kvorum.server.replication import pace
 from kvorum.server.replication.pace import GAP_S_MAX, SAMPLE_S, UNCOMMITTED_MIN, Pace
 

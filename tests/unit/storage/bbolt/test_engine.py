@@ -6,9 +6,9 @@ from random import Random
 
 import pytest
 
-from kvorum import clock
 from kvorum.errors import ConfigError
 from kvorum.mvcc.revision import row_key
+from kvorum.runtime import clock
 from kvorum.storage.backend import Backend
 from kvorum.storage.batch import Batch
 from kvorum.storage.bbolt.engine import Engine

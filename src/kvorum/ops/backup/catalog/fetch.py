@@ -21,7 +21,7 @@ from kvorum.ops.backup.stores.errors import StoreError
 from kvorum.ops.backup.stores.remote import OBJECT_STORES, READS_MAX, RemoteStore
 from kvorum.ops.backup.stores.sftp import SftpStore
 from kvorum.ops.backup.stores.store import Store, digest_of
-from kvorum.threads import start_call
+from kvorum.runtime.threads import start_call
 
 HEAD_BYTES: Final = 1 << 20
 """Most segments are smaller, and so take one round trip. To open a file takes another."""

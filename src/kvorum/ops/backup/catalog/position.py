@@ -3,9 +3,9 @@
 from dataclasses import dataclass
 
 from kvorum.client import Client
-from kvorum.clock import monotonic_s
 from kvorum.ops.verify.verdict import Verdict
 from kvorum.proto.rpc_pb2 import StatusResponse
+from kvorum.runtime.clock import monotonic_s
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -11,8 +11,8 @@ from datetime import UTC, datetime
 from itertools import permutations
 from typing import Final, NamedTuple
 
-from kvorum.clock import since_boot_s, unix_ms
 from kvorum.ops.backup.catalog.layout import Backup, Segment
+from kvorum.runtime.clock import since_boot_s, unix_ms
 
 STEP_MS_MIN: Final = 1000
 """A smaller correction of the clock shifts timestamps by at most that much."""

@@ -5,7 +5,6 @@ from contextlib import aclosing
 from dataclasses import replace
 from functools import partial
 
-from kvorum.clock import unix_ms
 from kvorum.errors import KvorumError
 from kvorum.ops.backup.catalog.layout import FORMAT, Backup, Catalog, new_directory_name
 from kvorum.ops.backup.catalog.lineage import Lineage, group_lineages
@@ -20,6 +19,7 @@ from kvorum.ops.backup.full.sources import choose_members, corrupt_members, curr
 from kvorum.ops.backup.stores.fanout import is_busy, to_daemon_thread, wait_until_idle
 from kvorum.ops.cluster_status import ClusterView, member_client
 from kvorum.ops.errors import OperationError
+from kvorum.runtime.clock import unix_ms
 
 
 async def back_up_once(job: BackupJob) -> Backup:

@@ -12,7 +12,6 @@ from pathlib import Path
 from tempfile import mkdtemp
 from typing import Final
 
-from kvorum.clock import monotonic_s
 from kvorum.errors import KvorumError, WireError
 from kvorum.ops.backup.full.backup import BackupJob, StoredBackup
 from kvorum.ops.backup.service.capture import BrokenChainError, Capture, DivergedError
@@ -28,6 +27,7 @@ from kvorum.ops.backup.service.metrics import ServiceMetrics
 from kvorum.ops.backup.service.mirror import ChainMirror
 from kvorum.ops.backup.service.tasks import RetryDelay
 from kvorum.ops.polling import race
+from kvorum.runtime.clock import monotonic_s
 
 OPEN_S_MAX: Final = 10.0
 """How long a full backup waits for the watch. Without quorum it is taken anyway."""

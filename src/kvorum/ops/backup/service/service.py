@@ -6,7 +6,6 @@ from contextlib import suppress
 from dataclasses import replace
 from typing import Final
 
-from kvorum.clock import monotonic_s
 from kvorum.errors import KvorumError
 from kvorum.ops.backup.catalog.layout import Owner, list_backups
 from kvorum.ops.backup.catalog.recent import read_recent
@@ -29,6 +28,7 @@ from kvorum.ops.backup.stores.store import Store
 from kvorum.ops.errors import RefusedError
 from kvorum.ops.polling import race
 from kvorum.rules.schedule import Schedule
+from kvorum.runtime.clock import monotonic_s
 
 POLL_S: Final = 0.1
 SYNC_INTERVAL_S: Final = 15.0

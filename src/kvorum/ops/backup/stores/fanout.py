@@ -15,7 +15,7 @@ from weakref import WeakKeyDictionary
 from kvorum.ops.backup.stores.errors import StoreError
 from kvorum.ops.backup.stores.store import Store
 from kvorum.ops.errors import ProgressCallback
-from kvorum.threads import start_call
+from kvorum.runtime.threads import start_call
 
 GRACE_S: Final = 10.0
 """How long to wait for the other stores after the first success."""

@@ -22,7 +22,6 @@ from pathlib import Path
 from tempfile import NamedTemporaryFile
 from typing import Final
 
-from kvorum.clock import monotonic_s
 from kvorum.errors import ConfigError
 from kvorum.ops.backup.stores.errors import StoreError, translate_store_errors
 from kvorum.ops.backup.stores.fanout import to_daemon_thread
@@ -30,6 +29,7 @@ from kvorum.ops.backup.stores.remote import RemoteStore
 from kvorum.ops.backup.stores.sftp import SftpStore
 from kvorum.ops.backup.stores.store import DirectoryStore, Store, place_of
 from kvorum.ops.errors import ProgressCallback, RefusedError
+from kvorum.runtime.clock import monotonic_s
 from kvorum.storage.dirlock import FileLock
 
 HEARTBEAT_S: Final = 5.0

@@ -7,12 +7,12 @@ from pathlib import Path
 from kvorum.cli.kvorum.runner import Operation
 from kvorum.cli.shared.cobra import Context, flag
 from kvorum.cli.shared.pflag import STRING, STRINGS
-from kvorum.clock import unix_ms
 from kvorum.errors import ConfigError
 from kvorum.golang.values import GoParseError, parse_duration_ns
 from kvorum.ops.backup.catalog.layout import format_time, parse_time
 from kvorum.ops.keys.history_reader import History, in_thread
 from kvorum.ops.keys.pager import Range, is_in_range
+from kvorum.runtime.clock import unix_ms
 lazy from kvorum.ops.archive.opening import ArchiveRequest, open_archive
 
 NEED_STORE = ("age-identity", "lineage", "to-time", "from-time", "since")

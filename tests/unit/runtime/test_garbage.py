@@ -10,7 +10,7 @@ from types import SimpleNamespace
 
 import pytest
 
-from kvorum import garbage
+from kvorum.runtime import garbage
 from tests.support.cycles import collector_off
 from tests.support.servers import free_port, server_environment
 from tests.support.waiting import TIMEOUT_S, wait_until
@@ -39,7 +39,7 @@ runpy.run_module(sys.argv.pop(1), run_name="__main__")
 """
 FREEING = """
 import os, sys, threading
-from kvorum import garbage
+from kvorum.runtime import garbage
 
 def work():
     for _ in range(2):  # the first block raises the threshold

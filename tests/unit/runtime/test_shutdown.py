@@ -4,7 +4,7 @@ import asyncio
 
 import pytest
 
-from kvorum.shutdown import run_to_completion
+from kvorum.runtime.shutdown import run_to_completion
 from tests.support.cancelling import cancel_repeatedly
 
 

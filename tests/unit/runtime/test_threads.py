@@ -4,8 +4,8 @@ import threading
 
 import pytest
 
-from kvorum import threads
-from kvorum.threads import start_call
+from kvorum.runtime import threads
+from kvorum.runtime.threads import start_call
 from tests.support.waiting import TIMEOUT_S
 
 
@@ -25,7 +25,7 @@ def test_calls_above_the_limit_fail_unless_they_join(monkeypatch: pytest.MonkeyP
 def test_running_call_delays_neither_a_forked_child_nor_the_exit() -> None:
     program = """
 import os, threading
-from kvorum.threads import start_call
+from kvorum.runtime.threads import start_call
 parent = os.getpid()
 def look_up():
     return os.getpid() != parent or threading.Event().wait()

@@ -1,0 +1,1 @@
+"""The process itself: its clocks, threads, child processes, garbage collection and shutdown."""
