@@ -52,7 +52,7 @@ INTEGRATION_TOOLS := $(VENV)/.interop $(STOCK)/.done .stock/3.5/.done .stock/3.6
 	.stock/bbolt/.done .stock/kubernetes/.done .stock/helm/.done
 EXTENDED_TOOLS := $(INTEGRATION_TOOLS) .stock/3.2/.done .stock/3.3/.done .stock/3.7/.done images
 # The client and etcdctl also run on Windows and macOS.
-PORTABLE := $(addprefix -p kvorum.,client facade http2 cli.etcdctl cli.shared) -m kvorum.durable
+PORTABLE := $(addprefix -p kvorum.,client facade http2 cli.etcdctl cli.shared) -m kvorum.files.durable
 LOWEST := build/lowest
 BUNDLE := build/bundle
 TOOLCHAIN := .stock/toolchain

@@ -25,8 +25,8 @@ from bench.first_start import new_member, timed_start
 from bench.results import Figures
 from bench.role_change import WATCHERS, probe
 from bench.rounds import add_round_flags, run_rounds
-from kvorum.durable import replace_file
 from kvorum.embed.open_files import raise_file_limit
+from kvorum.files.durable import replace_file
 from kvorum.tls.issuer import Signer
 from kvorum.tls.pem import read_certs, read_key
 

@@ -195,7 +195,7 @@ def test_only_the_resolver_and_the_dialer_resolve_and_dial() -> None:
 
 
 def test_only_probes_take_an_unreachable_path_for_a_missing_one() -> None:
-    """These methods of `Path` return False for any error. Use `kvorum.presence`."""
+    """These methods of `Path` return False for any error. Use `kvorum.files.presence`."""
     methods = {"exists", "is_dir", "is_file"}
 
     def probes(path: Path) -> set[str]:

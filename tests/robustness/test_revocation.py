@@ -13,8 +13,8 @@ import pytest
 
 from kvorum import Etcd
 from kvorum.cli.kvorum.program import run
-from kvorum.durable import replace_file
 from kvorum.errors import UnavailableError
+from kvorum.files.durable import replace_file
 from kvorum.tls.authority import Usage
 from tests.support.bare_clients import Http1, Http2, request_of, tls_context
 from tests.support.certificates import Certificates, Pair

@@ -13,7 +13,7 @@ from typing import NamedTuple
 
 from cryptography.hazmat.primitives.serialization import Encoding
 
-from kvorum.durable import replace_file
+from kvorum.files.durable import replace_file
 from kvorum.tls.authority import Authority, Usage
 from kvorum.tls.issuer import Signer
 from kvorum.tls.pem import read_certs, read_key

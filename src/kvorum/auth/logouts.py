@@ -13,8 +13,8 @@ from contextlib import suppress
 from hashlib import sha256
 from typing import Final, final
 
+from kvorum.files.pinned import FilesLostError
 from kvorum.golang import json as gojson
-from kvorum.pinned import FilesLostError
 from kvorum.storage.backend import Backend
 from kvorum.storage.logout_file import (
     EVERYONE,

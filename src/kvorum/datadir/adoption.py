@@ -31,11 +31,11 @@ from kvorum.datadir.stored_state import (
     start_after,
     storage_version,
 )
-from kvorum.durable import fsync_directory, fsync_file
 from kvorum.errors import ConfigError, CorruptionError, DecodeError
+from kvorum.files.durable import fsync_directory, fsync_file
+from kvorum.files.pinned import replace_own
+from kvorum.files.presence import is_directory, path_exists
 from kvorum.logs.logger import Logger
-from kvorum.pinned import replace_own
-from kvorum.presence import is_directory, path_exists
 from kvorum.proto.etcdserver_pb2 import Metadata
 from kvorum.proto.raftpb import Entry, Snapshot
 from kvorum.proto.versions import Version

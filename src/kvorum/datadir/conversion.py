@@ -9,10 +9,10 @@ from typing import Final
 
 from kvorum.datadir.ownership import copy_owner
 from kvorum.datadir.stored_state import remove_temp_files
-from kvorum.durable import suggest_remedy
 from kvorum.errors import ConfigError
+from kvorum.files.durable import suggest_remedy
+from kvorum.files.pinned import name_files
 from kvorum.logs.logger import Logger
-from kvorum.pinned import name_files
 from kvorum.runtime.clock import monotonic_s
 from kvorum.storage.backend import LOCK_WAIT_S
 from kvorum.storage.dirlock import FileLock

@@ -14,10 +14,10 @@ from typing import Final
 from kvorum.datadir.conversion import convert_old_data
 from kvorum.datadir.ownership import copy_owner
 from kvorum.datadir.stopped import StoppedMember
-from kvorum.durable import fsync_directory
+from kvorum.files.durable import fsync_directory
+from kvorum.files.pinned import replace_own
 from kvorum.golang.text import format_size
 from kvorum.logs.logger import NO_LOG, Logger
-from kvorum.pinned import replace_own
 from kvorum.storage.backend import Backend
 from kvorum.storage.bbolt import BoltFile
 from kvorum.storage.bbolt.engine import Engine

@@ -16,7 +16,7 @@ from kvorum.datadir.dump_requests import decoded_entry, decoded_metadata
 from kvorum.datadir.dump_rows import decoded_row
 from kvorum.datadir.inputs import check_readable, open_input
 from kvorum.errors import ConfigError, CorruptionError, DecodeError
-from kvorum.presence import is_directory
+from kvorum.files.presence import is_directory
 from kvorum.proto.raftpb import Entry, HardState
 from kvorum.wal import WalSnapshot
 from kvorum.wal.reader import ADVICE, mapped

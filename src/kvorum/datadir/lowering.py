@@ -36,8 +36,8 @@ from kvorum.datadir.stored_state import (
 )
 from kvorum.datadir.wal_version import V3_5, V3_6, min_etcd_version
 from kvorum.errors import ConfigError
+from kvorum.files.presence import is_directory
 from kvorum.logs.logger import Logger
-from kvorum.presence import is_directory
 from kvorum.proto.etcdserver_pb2 import Metadata
 from kvorum.proto.raftpb import HardState, Snapshot, SnapshotMetadata
 from kvorum.proto.versions import NEWEST_STOCK, OLDEST_STOCK, Version, parse_version

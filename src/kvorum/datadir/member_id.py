@@ -21,8 +21,8 @@ from kvorum.cluster.members import add_change, remove_change, update_change
 from kvorum.datadir.lowering import open_parts, write_snapshot
 from kvorum.datadir.stopped import StoppedMember
 from kvorum.datadir.stored_state import newest_snapshot
-from kvorum.durable import fsync_directory
 from kvorum.errors import ConfigError
+from kvorum.files.durable import fsync_directory
 from kvorum.proto.etcdserver_pb2 import Metadata
 from kvorum.proto.raftpb import Entry, EntryType, HardState
 from kvorum.wal import Wal, WalSnapshot

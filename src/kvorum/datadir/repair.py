@@ -18,9 +18,9 @@ from typing import Final
 
 from kvorum.auth.logouts import logouts_in
 from kvorum.datadir.stored_state import TEMP_PREFIX, index_of, newest_snapshot, start_after
-from kvorum.durable import discard, fsync_directory, fsync_file
 from kvorum.errors import KvorumError
-from kvorum.presence import path_exists
+from kvorum.files.durable import discard, fsync_directory, fsync_file
+from kvorum.files.presence import path_exists
 from kvorum.proto.raftpb import HardState, Snapshot
 from kvorum.runtime.clock import unix_ms
 from kvorum.storage import logout_file

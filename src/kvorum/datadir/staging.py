@@ -21,9 +21,9 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Final, Self
 
-from kvorum.durable import fsync_directory
 from kvorum.errors import ConfigError
-from kvorum.presence import is_directory, is_regular_file, path_exists
+from kvorum.files.durable import fsync_directory
+from kvorum.files.presence import is_directory, is_regular_file, path_exists
 from kvorum.wal.segments import DIRECTORY_MODE, exists, list_segments
 
 MARK: Final = ".restoring-"

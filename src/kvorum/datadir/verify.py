@@ -19,7 +19,7 @@ from kvorum.cluster.ids import hex_id
 from kvorum.datadir.stopped import StoppedMember
 from kvorum.datadir.stored_state import recorded_snapshot
 from kvorum.errors import ConfigError, CorruptionError, DecodeError
-from kvorum.presence import path_exists
+from kvorum.files.presence import path_exists
 from kvorum.proto.etcdserver_pb2 import Metadata
 from kvorum.proto.raftpb import ConfChange, Entry, EntryType, HardState, Snapshot
 from kvorum.storage.buckets import CONSISTENT_INDEX, MEMBERS, META, decode_u64

@@ -17,14 +17,14 @@ from typing import Final
 from kvorum.cluster.ids import hex_id
 from kvorum.cluster.member import Member
 from kvorum.config.config import Config
-from kvorum.durable import replace_file
 from kvorum.embed.bootstrap import PEER_QUERY_TIMEOUT_S
 from kvorum.embed.network import peer_requests
 from kvorum.embed.tls import Security
 from kvorum.errors import ConfigError
+from kvorum.files.durable import replace_file
+from kvorum.files.presence import path_exists
 from kvorum.logs.logger import Logger
 from kvorum.peer.api_client import HttpPeerApiClient
-from kvorum.presence import path_exists
 from kvorum.server.bootstrap import InitialState, open_member
 from kvorum.server.interfaces.peers import PeerError
 from kvorum.wal import exists

@@ -27,10 +27,10 @@ from kvorum.datadir.repair import (
     wal_start,
 )
 from kvorum.datadir.stored_state import TEMP_PREFIX
-from kvorum.durable import discard
 from kvorum.embed.network import peer_options
 from kvorum.embed.tls import Security
 from kvorum.errors import KvorumError
+from kvorum.files.durable import discard
 from kvorum.logs.logger import Logger
 from kvorum.mvcc.restore import StoredIndex
 from kvorum.peer.copies import CopyInbox, fetch_state

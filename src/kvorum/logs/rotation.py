@@ -20,8 +20,8 @@ from datetime import UTC, datetime, timedelta
 from pathlib import Path
 from typing import Any, Final
 
-from kvorum.durable import discard
 from kvorum.errors import ConfigError
+from kvorum.files.durable import discard
 from kvorum.golang.json_errors import describe_type_error
 from kvorum.golang.json_syntax import whole_fault
 from kvorum.runtime.threads import start_or_call

@@ -15,7 +15,7 @@ from pathlib import Path
 
 from sortedcontainers import SortedList
 
-from kvorum.durable import discard
+from kvorum.files.durable import discard
 from kvorum.logs.logger import Logger
 from kvorum.mvcc.index import KeyIndex
 from kvorum.mvcc.keyvalue import parse

@@ -12,7 +12,7 @@ from dataclasses import asdict, dataclass, field
 from pathlib import Path
 from typing import Any, Final
 
-from kvorum.durable import replace_file
+from kvorum.files.durable import replace_file
 from kvorum.golang.text import NS_PER_S, format_duration
 from kvorum.ops.cluster_status import ClusterView
 from kvorum.ops.errors import RefusedError

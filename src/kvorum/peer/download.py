@@ -12,7 +12,7 @@ from collections import deque
 from collections.abc import Callable
 from typing import Final
 
-from kvorum.durable import start_writeback
+from kvorum.files.durable import start_writeback
 from kvorum.runtime.threads import start_serial_executor
 
 UNWRITTEN_BYTES_MAX: Final = 4 * 1024 * 1024

@@ -7,8 +7,8 @@ from functools import partial
 from pathlib import Path
 from typing import BinaryIO, Final
 
-from kvorum.durable import start_writeback
 from kvorum.errors import ConfigError
+from kvorum.files.durable import start_writeback
 from kvorum.storage.bbolt import BoltFile, BoltLayout, write_bolt
 from kvorum.storage.bbolt.layout import CHUNK_BYTES, TXID
 from kvorum.storage.buckets import BUCKETS

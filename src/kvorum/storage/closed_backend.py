@@ -6,8 +6,8 @@
 import shutil
 from pathlib import Path
 
-from kvorum.durable import suggest_remedy
 from kvorum.errors import CorruptionError, describe_error
+from kvorum.files.durable import suggest_remedy
 from kvorum.golang.text import format_size
 from kvorum.storage.batch import Rows
 from kvorum.storage.committer import CommitFailedError

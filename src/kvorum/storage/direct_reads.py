@@ -8,7 +8,7 @@ from pathlib import Path
 from typing import Final
 lazy import ctypes
 
-from kvorum.pinned import DESCRIPTORS
+from kvorum.files.pinned import DESCRIPTORS
 from kvorum.storage.bbolt.pages import read_at
 from kvorum.storage.damage import unreadable
 

@@ -10,8 +10,8 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import Final
 
-from kvorum.durable import fsync_directory
 from kvorum.errors import CorruptionError, DecodeError
+from kvorum.files.durable import fsync_directory
 from kvorum.storage.new_database import open_private
 
 NAME: Final = "db.logouts"

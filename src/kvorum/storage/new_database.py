@@ -4,8 +4,8 @@ import os
 from contextlib import suppress
 from pathlib import Path
 
-from kvorum.durable import fsync_directory
-from kvorum.pinned import replace_own
+from kvorum.files.durable import fsync_directory
+from kvorum.files.pinned import replace_own
 from kvorum.storage.bbolt import write_bolt
 from kvorum.storage.buckets import BUCKETS
 from kvorum.storage.dirlock import FileLock

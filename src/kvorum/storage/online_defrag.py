@@ -19,7 +19,7 @@ from pathlib import Path
 from threading import Lock
 from typing import Final
 
-from kvorum.durable import discard
+from kvorum.files.durable import discard
 from kvorum.storage.batch import Batch
 from kvorum.storage.bbolt.engine import Engine
 from kvorum.storage.buckets import BUCKETS, KEY

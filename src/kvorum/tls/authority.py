@@ -11,9 +11,9 @@ from cryptography import x509
 from cryptography.hazmat.primitives.serialization import Encoding
 from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 
-from kvorum.durable import replace_file
 from kvorum.errors import ConfigError
-from kvorum.presence import path_exists
+from kvorum.files.durable import replace_file
+from kvorum.files.presence import path_exists
 from kvorum.tls.coverage import Revocation, find_covered
 from kvorum.tls.der import Outline, quoted_name
 from kvorum.tls.history import Copy, History

@@ -9,8 +9,8 @@ from typing import Final, NamedTuple
 from cryptography import x509
 from cryptography.hazmat.primitives.serialization import Encoding
 
-from kvorum.durable import fsync_directory, replace_file
-from kvorum.presence import path_exists
+from kvorum.files.durable import fsync_directory, replace_file
+from kvorum.files.presence import path_exists
 from kvorum.tls.blocks import read_file
 from kvorum.tls.pem import read_certs
 

@@ -20,8 +20,8 @@ from cryptography.hazmat.primitives.serialization import (
     load_pem_private_key,
 )
 
-from kvorum.durable import replace_file
 from kvorum.errors import ConfigError
+from kvorum.files.durable import replace_file
 from kvorum.tls.blocks import decode, read_certificates, read_file, read_private_key
 from kvorum.tls.der import SEQUENCE, Cert, Outline, sequence
 from kvorum.tls.serials import Revoked

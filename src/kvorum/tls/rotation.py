@@ -15,9 +15,9 @@ from collections.abc import Iterable
 from datetime import timedelta
 from pathlib import Path
 
-from kvorum.durable import fsync_directory, replace_file
 from kvorum.errors import ConfigError
-from kvorum.presence import path_exists
+from kvorum.files.durable import fsync_directory, replace_file
+from kvorum.files.presence import path_exists
 from kvorum.tls.authority import Authority
 from kvorum.tls.issuer import is_signed_by, new_key, sign_ca
 from kvorum.tls.pem import KEY_MODE, read_certs, read_key, write_certs, write_key

@@ -14,7 +14,7 @@ from cryptography import x509
 from cryptography.x509.oid import NameOID
 
 from kvorum.errors import ConfigError
-from kvorum.presence import path_exists
+from kvorum.files.presence import path_exists
 from kvorum.tls.authority import Usage, host_name
 from kvorum.tls.issuer import key_usage, new_key, sign_self
 from kvorum.tls.pem import read_certs, write_certs, write_key

@@ -12,7 +12,7 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
-from kvorum.durable import fsync_directory
+from kvorum.files.durable import fsync_directory
 from kvorum.runtime.threads import start_or_call
 
 STEP_BYTES: Final = 4 << 20

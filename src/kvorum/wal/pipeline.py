@@ -5,7 +5,7 @@ from itertools import count
 from pathlib import Path
 from threading import Thread
 
-from kvorum.durable import discard
+from kvorum.files.durable import discard
 from kvorum.runtime.threads import start_or_call
 from kvorum.wal.segments import open_locked, reserve
 

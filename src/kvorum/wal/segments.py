@@ -13,7 +13,7 @@ from pathlib import Path
 from typing import Final
 
 from kvorum.errors import ConfigError, CorruptionError
-from kvorum.presence import is_directory
+from kvorum.files.presence import is_directory
 
 # 64 * 1000 * 1000, as in etcd.
 SEGMENT_BYTES: Final = 64_000_000

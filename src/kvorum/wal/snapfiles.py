@@ -17,8 +17,8 @@ from time import monotonic
 from typing import Final
 
 from kvorum.base.histogram import SECONDS, Histogram
-from kvorum.durable import discard, fsync_directory
 from kvorum.errors import DecodeError
+from kvorum.files.durable import discard, fsync_directory
 from kvorum.proto import wire
 from kvorum.proto.raftpb import Snapshot
 from kvorum.proto.wire import varint

@@ -19,10 +19,10 @@ from time import monotonic
 from typing import Final
 
 from kvorum.base.histogram import SECONDS, Histogram
-from kvorum.durable import fsync_directory, suggest_remedy
 from kvorum.errors import ConfigError, CorruptionError, KvorumError, describe_error
-from kvorum.pinned import name_files, pin
-from kvorum.presence import is_directory
+from kvorum.files.durable import fsync_directory, suggest_remedy
+from kvorum.files.pinned import name_files, pin
+from kvorum.files.presence import is_directory
 from kvorum.proto.raftpb import Entry, HardState
 from kvorum.wal import segments as files
 from kvorum.wal.disposal import dispose

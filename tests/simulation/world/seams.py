@@ -25,9 +25,10 @@ from typing import Any
 
 import bcrypt
 
-from kvorum import dialing, durable, pinned
+from kvorum import dialing
 from kvorum.client.calls import dial
 from kvorum.embed import listeners
+from kvorum.files import durable, pinned
 from kvorum.peer import service
 from kvorum.runtime import clock
 from kvorum.server.replication import heartbeat_thread
@@ -44,9 +45,9 @@ PACKAGES = (
     *("rpc.grpc", "rpc.services"),
 )
 MODULES = (
-    *("runtime.clock", "runtime.threads", "durable"),
+    *("runtime.clock", "runtime.threads", "files.durable", "files.pinned"),
     *("logs.logger", "rpc.acceptor", "rpc.listener", "rpc.metrics.busiest"),
-    *("embed.repair", "pinned", "rpc.admission"),
+    *("embed.repair", "rpc.admission"),
     *(f"client.{name}" for name in ("keepalive", "lease", "pages", "watch_stream")),
     *(f"client.calls.{name}" for name in ("balancer", "connection", "dial", "endpoint", "retry")),
 )

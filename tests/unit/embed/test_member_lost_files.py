@@ -11,13 +11,13 @@ from pathlib import Path
 
 import pytest
 
-from kvorum import pinned
 from kvorum.client import Client
 from kvorum.datadir.status import snapshot_status
 from kvorum.embed import Member
 from kvorum.errors import KvorumError, StatusError, StoppedError
+from kvorum.files import pinned
+from kvorum.files.pinned import FilesLostError
 from kvorum.logs.logger import Event, Logger
-from kvorum.pinned import FilesLostError
 from kvorum.server.maintenance import file_monitor
 from kvorum.storage.buckets import META
 from tests.support.embed.clusters import cluster_of_three

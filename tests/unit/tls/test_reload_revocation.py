@@ -12,9 +12,9 @@ import pytest
 from cryptography.hazmat.primitives.serialization import Encoding
 
 from kvorum.config.config import Config
-from kvorum.durable import replace_file
 from kvorum.embed.tls import Security
 from kvorum.errors import ConfigError
+from kvorum.files.durable import replace_file
 from kvorum.logs.logger import NO_LOG
 from kvorum.tls import reload
 from kvorum.tls.blocks import read_private_key

@@ -10,7 +10,7 @@ from pathlib import Path
 
 import pytest
 
-from kvorum.durable import replace_file
+from kvorum.files.durable import replace_file
 from kvorum.logs.logger import NO_LOG
 from kvorum.rpc.acceptor import Acceptor
 from kvorum.rpc.listener import bind

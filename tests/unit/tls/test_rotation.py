@@ -7,8 +7,8 @@ from pathlib import Path
 
 import pytest
 
-from kvorum import durable
 from kvorum.errors import ConfigError
+from kvorum.files import durable
 from kvorum.tls.authority import Authority, Usage
 from kvorum.tls.pem import read_certs
 from kvorum.tls.rotation import Rotation

@@ -15,6 +15,7 @@ from kvorum.client import Client
 from kvorum.datadir.hashkv import compact_revision, newest_revision
 from kvorum.datadir.inputs import open_input
 from kvorum.errors import CompactedError, ConfigError, CorruptionError, PermissionDeniedError
+from kvorum.files.presence import is_regular_file
 from kvorum.mvcc.keyvalue import parse
 from kvorum.mvcc.revision import is_tombstone
 from kvorum.ops.archive.archive import Archive
@@ -33,7 +34,6 @@ from kvorum.ops.errors import OperationError, RefusedError
 from kvorum.ops.keys.pager import PAGE_KEYS, Range
 from kvorum.ops.keys.reader import oldest_revision
 from kvorum.ops.recovery.reading import verify_file
-from kvorum.presence import is_regular_file
 from kvorum.proto.kv_pb2 import KeyValue
 from kvorum.proto.ranges import prefix_range
 from kvorum.storage.buckets import KEY, MEMBERS, member_key

@@ -11,7 +11,7 @@ from typing import Any
 from google.protobuf.json_format import MessageToDict
 
 from kvorum.base.version import __version__
-from kvorum.durable import replace_file
+from kvorum.files.durable import replace_file
 from kvorum.ops.doctor.evidence import Evidence
 from kvorum.ops.doctor.findings import Check, Finding
 

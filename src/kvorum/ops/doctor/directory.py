@@ -8,13 +8,13 @@ from kvorum.datadir.hashkv import file_hash_kv
 from kvorum.datadir.stock_membership import MembershipError, read_v2_data
 from kvorum.datadir.stopped import StoppedMember
 from kvorum.datadir.verify import verify_data_dir
+from kvorum.files.presence import path_exists
 from kvorum.golang.text import format_size
 from kvorum.ops.checks import Checks
 from kvorum.ops.doctor.findings import Check, Finding, Findings, Severity
 from kvorum.ops.output import pluralize
 from kvorum.ops.recovery.survivor import WAL_CHECK, Survivor, rescue_command
 from kvorum.ops.upgrade.preflight import V2_DATA_REMEDIATION
-from kvorum.presence import path_exists
 from kvorum.proto.alarms import alarm_name
 from kvorum.proto.rpc_pb2 import AlarmMember
 from kvorum.storage.buckets import ALARM, CLUSTER, CLUSTER_VERSION

@@ -25,6 +25,7 @@ from typing import Self
 
 from kvorum.client import Client
 from kvorum.errors import ConfigError, WireError
+from kvorum.files.presence import path_exists
 from kvorum.ops.cluster_status import fetch_cluster_status
 from kvorum.ops.local.member import (
     HOST,
@@ -39,7 +40,6 @@ from kvorum.ops.local.pki import Certificates
 from kvorum.ops.members.execute import initial_cluster, remove_member, retry_member_change
 from kvorum.ops.members.plan import NewMember
 from kvorum.ops.output import pluralize
-from kvorum.presence import path_exists
 from kvorum.proto.rpc_pb2 import StatusResponse
 
 SIZES = (1, 3, 5, 7)

@@ -9,9 +9,9 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
+from kvorum.files.presence import path_exists
 from kvorum.ops.local.child import start_bound_child
 from kvorum.ops.local.pki import Certificates
-from kvorum.presence import path_exists
 from kvorum.runtime.children import module_command
 
 HOST = "127.0.0.1"

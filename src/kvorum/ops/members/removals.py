@@ -8,7 +8,7 @@ import json
 from contextlib import suppress
 from pathlib import Path
 
-from kvorum.durable import replace_file
+from kvorum.files.durable import replace_file
 from kvorum.ops.cluster_status import ClusterView, MemberView
 from kvorum.ops.journal import state_dir
 

@@ -11,8 +11,8 @@ from pathlib import Path
 from threading import Event, Thread
 from typing import Final
 
+from kvorum.files.presence import path_exists
 from kvorum.ops.backup.workdir import work_directory
-from kvorum.presence import path_exists
 lazy from kvorum.tls.authority import Authority
 
 HAS_CRL: Final = b"Issued with ca.crl\n"

@@ -10,6 +10,7 @@ from typing import Final
 from urllib.parse import urlsplit
 
 from kvorum.errors import KvorumError
+from kvorum.files.presence import path_exists
 from kvorum.ops.errors import OperationError
 from kvorum.ops.invocation import Invocation
 from kvorum.ops.members.execute import CHANGE_S_MAX
@@ -21,7 +22,6 @@ from kvorum.ops.pod.new_cluster import stage_cluster
 from kvorum.ops.pod.observer import Observer
 from kvorum.ops.pod.quorum import Quorum, QuorumFinder
 from kvorum.ops.pod.settings import PodSettings
-from kvorum.presence import path_exists
 from kvorum.resolving import resolve
 
 BUSY_S: Final = 0.5

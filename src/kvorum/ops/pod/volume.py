@@ -11,8 +11,8 @@ from pathlib import Path
 from kvorum.cluster.bootstrap import Bootstrap
 from kvorum.datadir.dump_requests import decoded_metadata
 from kvorum.datadir.staging import Staging
-from kvorum.durable import fsync_directory
 from kvorum.errors import ConfigError, CorruptionError, DecodeError
+from kvorum.files.durable import fsync_directory
 from kvorum.ops.errors import OperationError
 from kvorum.ops.pod.facts import Ids
 from kvorum.proto.etcdserver_pb2 import Metadata

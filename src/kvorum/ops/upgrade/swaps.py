@@ -16,14 +16,14 @@ from functools import partial
 from pathlib import Path
 from typing import Any, Final
 
-from kvorum.durable import replace_file
+from kvorum.files.durable import replace_file
+from kvorum.files.presence import path_exists
 from kvorum.ops.errors import OperationError
 from kvorum.ops.upgrade import reexec
 from kvorum.ops.upgrade.image import NewImage
 from kvorum.ops.upgrade.pod_watch import PodWatch
 from kvorum.ops.upgrade.process_lookup import find_process, identity_of, is_alive
 from kvorum.ops.upgrade.reexec import PIDFD_OPEN, system_call
-from kvorum.presence import path_exists
 from kvorum.runtime.children import python_command
 
 COMMAND_S_MAX: Final = 60.0

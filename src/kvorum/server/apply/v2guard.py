@@ -10,7 +10,7 @@ serving: one v2 write to a stock member must not cost the cluster its quorum.
 from pathlib import Path
 
 from kvorum.datadir.v2data import MARKER, SKIP_CHECK_ADVICE, V2Data, check_no_marker
-from kvorum.durable import replace_file
+from kvorum.files.durable import replace_file
 from kvorum.logs.logger import Logger
 from kvorum.proto.etcdserver_pb2 import Request
 from kvorum.server.options import V2_SKIP_CHECK, ServerOptions

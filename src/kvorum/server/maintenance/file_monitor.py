@@ -9,8 +9,8 @@ import asyncio
 from collections.abc import Callable
 from typing import Final
 
+from kvorum.files.pinned import FilesLostError
 from kvorum.logs.logger import Logger
-from kvorum.pinned import FilesLostError
 from kvorum.server.bootstrap import MemberDirectories
 
 CHECK_INTERVAL_S: Final = 5.0

@@ -21,13 +21,13 @@ from pathlib import Path
 from typing import BinaryIO, Final
 
 from kvorum.datadir.stored_state import TEMP_PREFIX
-from kvorum.durable import discard, fsync_directory
 from kvorum.errors import CorruptionError
+from kvorum.files.durable import discard, fsync_directory
+from kvorum.files.pinned import name_files
 from kvorum.golang.text import duration_text
 from kvorum.logs.logger import Logger
 from kvorum.mvcc.saved_index import MARK_BYTES, Saving
 from kvorum.mvcc.store import Store
-from kvorum.pinned import name_files
 from kvorum.runtime.clock import monotonic_s
 from kvorum.runtime.shutdown import run_to_completion
 from kvorum.server.scheduling.time_budget import Background, next_turn

@@ -25,8 +25,8 @@ from kvorum.cluster import v2store
 from kvorum.cluster.members import Cluster
 from kvorum.cluster.store import MembershipStore
 from kvorum.datadir.stored_state import encode_conf_state
-from kvorum.durable import discard, fsync_directory
 from kvorum.errors import CorruptionError
+from kvorum.files.durable import discard, fsync_directory
 from kvorum.mvcc.index import KeyIndex
 from kvorum.mvcc.restore import StoredIndex, free_incrementally, read_index
 from kvorum.proto.raftpb import Snapshot

@@ -16,8 +16,8 @@ from itertools import chain
 from pathlib import Path
 from typing import Final
 
-from kvorum.durable import discard, fsync_directory
-from kvorum.pinned import replace_own
+from kvorum.files.durable import discard, fsync_directory
+from kvorum.files.pinned import replace_own
 from kvorum.storage import logout_file
 from kvorum.storage.bbolt.format import STAMP_BYTES_MAX
 from kvorum.storage.buckets import CONSISTENT_INDEX, META

@@ -5,8 +5,8 @@ from base64 import b64decode
 import pytest
 from cryptography import x509
 
-from kvorum.durable import replace_file
 from kvorum.errors import ConfigError
+from kvorum.files.durable import replace_file
 from kvorum.ops.errors import OperationError
 from kvorum.ops.pod import certificates, kubernetes
 from kvorum.ops.pod.crl import follow_crl

@@ -11,7 +11,7 @@ from pathlib import Path
 from typing import Final, Self
 
 from kvorum.cli.shared.exits import CommandError, Exit
-from kvorum.durable import fsync_directory
+from kvorum.files.durable import fsync_directory
 
 SUFFIX: Final = ".part"
 MODE: Final = 0o600

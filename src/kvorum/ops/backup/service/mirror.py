@@ -4,11 +4,11 @@ import shutil
 from pathlib import Path
 from typing import Final
 
+from kvorum.files.presence import path_exists
 from kvorum.ops.backup.catalog.fetch import download
 from kvorum.ops.backup.catalog.layout import Backup
 from kvorum.ops.backup.stores.errors import PART, translate_store_errors
 from kvorum.ops.backup.stores.store import DirectoryStore, Store
-from kvorum.presence import path_exists
 from kvorum.runtime.clock import monotonic_s
 
 REREAD_S: Final = 24 * 3600.0

@@ -15,8 +15,9 @@ from pathlib import Path
 from tempfile import NamedTemporaryFile
 from typing import BinaryIO, Final, Protocol
 
-from kvorum.durable import fsync_directory
 from kvorum.errors import ConfigError
+from kvorum.files.durable import fsync_directory
+from kvorum.files.presence import is_directory
 from kvorum.ops.backup.stores.errors import (
     MANIFEST,
     PART,
@@ -26,7 +27,6 @@ from kvorum.ops.backup.stores.errors import (
     translate_store_errors,
 )
 from kvorum.ops.backup.stores.url import StoreUrl
-from kvorum.presence import is_directory
 lazy from kvorum.ops.backup.stores.remote import RemoteStore
 lazy from kvorum.ops.backup.stores.sftp import SftpStore
 

@@ -14,13 +14,13 @@ from kvorum.cli.shared.cobra import Context, flag
 from kvorum.cli.shared.exits import CommandError
 from kvorum.cli.shared.pflag import BOOL, PATH, STRING
 from kvorum.cli.shared.stdio import write_error
-from kvorum.durable import replace_file
 from kvorum.errors import ConfigError
+from kvorum.files.durable import replace_file
+from kvorum.files.presence import is_directory, path_exists
 from kvorum.ops.backup.stores.url import StoreUrl
 from kvorum.ops.deploy.image_names import release_image_name
 from kvorum.ops.deploy.paths import STORE_FLAGS, flag_paths
 from kvorum.ops.deploy.systemd import BIN, USER
-from kvorum.presence import is_directory, path_exists
 from kvorum.proto.versions import DEFAULT_SERVER_VERSION
 
 IMAGE = release_image_name(DEFAULT_SERVER_VERSION)

@@ -15,7 +15,7 @@ from kvorum.cli.kvorum.root import PKI
 from kvorum.cli.shared.cobra import Context, flag
 from kvorum.cli.shared.exits import CommandError, Exit, bad_args
 from kvorum.cli.shared.pflag import BOOL, INT64
-from kvorum.presence import path_exists
+from kvorum.files.presence import path_exists
 from kvorum.tls.authority import APISERVER, Usage
 
 LOOPBACK_HOSTS = ("localhost", "127.0.0.1", "::1")

@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from kvorum.pinned import FilesLostError, PinnedDirectory, name_files, pin, replace_own
+from kvorum.files.pinned import FilesLostError, PinnedDirectory, name_files, pin, replace_own
 
 
 @pytest.fixture
