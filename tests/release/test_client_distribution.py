@@ -66,7 +66,7 @@ def test_files_import_only_each_other_protobuf_and_the_extras():
             if package not in {"kvorum", "google", *sys.stdlib_module_names}:
                 foreign.add((package, path.relative_to(SOURCE).as_posix()))
     for package, name in foreign:
-        may_query_dns = name in {"kvorum/client/calls/srv.py", "kvorum/resolving.py"}
+        may_query_dns = name in {"kvorum/client/calls/srv.py", "kvorum/network/resolving.py"}
         assert may_query_dns if package == "dns" else "/tls/" in name
 
 

@@ -22,17 +22,16 @@ SERVER_PACKAGES = {
 }
 """The module of each package that is installed on Linux alone."""
 CLIENT_PARTS = {
-    "runtime",
-    "base",
     "aliases",
+    "base",
     "client",
-    "dialing",
     "errors",
     "facade",
     "golang",
     "http2",
+    "network",
     "proto",
-    "resolving",
+    "runtime",
 }
 
 ELSEWHERE = f"""

@@ -185,8 +185,8 @@ def test_only_the_resolver_and_the_dialer_resolve_and_dial() -> None:
         }
 
     assert violations(own_calls) == {
-        "resolving.py": {"getaddrinfo"},
-        "dialing.py": {"sock_connect"},
+        "network/resolving.py": {"getaddrinfo"},
+        "network/dialing.py": {"sock_connect"},
         "cli/etcdctl/unary.py": {"getaddrinfo"},  # on a thread of its own, without asyncio
         "rpc/listener.py": {"getaddrinfo"},  # of an IP address
         "testing/network.py": {"open_connection"},  # to loopback

@@ -15,7 +15,7 @@ import dns.reversename
 import dns.rrset
 import pytest
 
-from kvorum import resolving
+from kvorum.network import resolving
 from kvorum.runtime import threads
 from tests.support.waiting import TIMEOUT_S, wait_until
 

@@ -16,7 +16,7 @@ from kvorum.console.app import create_app
 from kvorum.console.connections import Connections
 from kvorum.console.guard import HEADERS, Guard
 from kvorum.errors import ConfigError
-from kvorum.resolving import is_wildcard, listening_socket, resolve
+from kvorum.network.resolving import is_wildcard, listening_socket, resolve
 from kvorum.tls.names import PeerIdentity
 from kvorum.tls.pem import read_chain
 

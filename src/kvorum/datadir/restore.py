@@ -27,9 +27,9 @@ from kvorum.datadir.staging import Staging
 from kvorum.errors import ConfigError, CorruptionError
 from kvorum.logs.logger import Logger
 from kvorum.mvcc.revision import main_of
+from kvorum.network.resolving import resolve
 from kvorum.proto.etcdserver_pb2 import Metadata
 from kvorum.proto.raftpb import ConfState, HardState, Snapshot, SnapshotMetadata
-from kvorum.resolving import resolve
 from kvorum.storage.backend import Backend
 from kvorum.storage.bulk import (
     COPY_SIZE_FACTOR,

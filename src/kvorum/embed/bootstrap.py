@@ -33,9 +33,9 @@ from kvorum.embed.network import peer_requests
 from kvorum.embed.tls import Security
 from kvorum.errors import ConfigError, DecodeError
 from kvorum.logs.logger import Logger
+from kvorum.network.resolving import resolve
 from kvorum.peer.api_client import HttpPeerApiClient
 from kvorum.proto.versions import MIN_CLUSTER_VERSION, VERSION_NOT_DECIDED, parse_version
-from kvorum.resolving import resolve
 from kvorum.runtime.threads import start_call
 from kvorum.server.bootstrap import InitialState
 from kvorum.server.interfaces.peers import PeerError

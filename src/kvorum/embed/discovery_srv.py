@@ -16,7 +16,7 @@ from kvorum.cluster.urls import parse_initial_cluster, split_url
 from kvorum.config.config import Config
 from kvorum.errors import ConfigError
 from kvorum.logs.logger import Logger
-from kvorum.resolving import resolve
+from kvorum.network.resolving import resolve
 from kvorum.runtime.threads import start_call
 
 SERVICES = (("etcd-server-ssl", "https"), ("etcd-server", "http"))

@@ -15,8 +15,8 @@ from urllib.parse import SplitResult, unquote, urlsplit
 
 import h11
 
-from kvorum.dialing import dial_tcp, dial_unix, open_transport
 from kvorum.errors import drop_tracebacks
+from kvorum.network.dialing import dial_tcp, dial_unix, open_transport
 from kvorum.peer.chunks import ChunkDecoder
 from kvorum.server.interfaces.peers import PeerError
 from kvorum.tls.dialer import open_stream

@@ -12,8 +12,8 @@ from collections.abc import Sequence
 from typing import Final, cast
 
 from kvorum.cluster.urls import join_host_port
-from kvorum.dialing import dial_tcp, open_transport
 from kvorum.logs.logger import Logger
+from kvorum.network.dialing import dial_tcp, open_transport
 from kvorum.rpc.acceptor import Acceptor
 from kvorum.rpc.listener import SOCKET_OPTIONS
 from kvorum.runtime.shutdown import run_to_completion

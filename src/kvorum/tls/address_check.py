@@ -8,8 +8,8 @@ from collections.abc import Sequence
 from functools import partial
 from typing import Final
 
-from kvorum.dialing import race
-from kvorum.resolving import canonical_address, is_host_name, look_up_address, look_up_host
+from kvorum.network.dialing import race
+from kvorum.network.resolving import canonical_address, is_host_name, look_up_address, look_up_host
 
 STAGGER_S: Final = 0.02
 """The head start of each lookup over the next.

@@ -5,7 +5,7 @@ import socket
 from contextlib import suppress
 from typing import Any, Final, Protocol
 
-from kvorum.dialing import dial_blocking
+from kvorum.network.dialing import dial_blocking
 
 RECORD_BYTES_MAX: Final = 16 * 1024
 

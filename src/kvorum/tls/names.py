@@ -7,7 +7,7 @@ import re
 from collections.abc import Sequence
 from typing import Final, NamedTuple
 
-from kvorum.resolving import canonical_address
+from kvorum.network.resolving import canonical_address
 from kvorum.tls.serials import Serials
 lazy from kvorum.tls.der import Cert
 

@@ -19,7 +19,7 @@ from cryptography import x509
 from cryptography.hazmat.primitives.asymmetric import ed25519
 from OpenSSL import crypto
 
-from kvorum.resolving import canonical_address
+from kvorum.network.resolving import canonical_address
 from kvorum.tls import der
 from kvorum.tls.der import Cert, Element
 from kvorum.tls.names import is_domain, is_uri

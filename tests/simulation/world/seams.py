@@ -25,10 +25,10 @@ from typing import Any
 
 import bcrypt
 
-from kvorum import dialing
 from kvorum.client.calls import dial
 from kvorum.embed import listeners
 from kvorum.files import durable, pinned
+from kvorum.network import dialing
 from kvorum.peer import service
 from kvorum.runtime import clock
 from kvorum.server.replication import heartbeat_thread

@@ -23,9 +23,9 @@ from kvorum.logs.line_queue import flush_logs
 from kvorum.logs.logger import Logger
 from kvorum.logs.outputs import early_logger
 from kvorum.logs.python_warnings import route_warnings
+from kvorum.network.resolving import look_up_host, socket_address
 from kvorum.proxy.discovery import discover
 from kvorum.proxy.tcp_proxy import Gateway, Remote
-from kvorum.resolving import look_up_host, socket_address
 from kvorum.rpc.acceptor import Acceptor
 
 DEFAULT_ENDPOINTS: Final = ["127.0.0.1:2379"]

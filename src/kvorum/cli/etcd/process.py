@@ -10,7 +10,7 @@ from kvorum.errors import ConfigError
 from kvorum.golang.text import read_digits
 from kvorum.logs.logger import Logger
 from kvorum.logs.streams import QueuedStderr
-from kvorum.resolving import resolve
+from kvorum.network.resolving import resolve
 from kvorum.rpc.listener import bind
 from kvorum.runtime.threads import NO_THREAD
 

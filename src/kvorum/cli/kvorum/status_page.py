@@ -17,8 +17,8 @@ from urllib.parse import urlsplit
 
 from kvorum.cluster.urls import split_host_port
 from kvorum.errors import ConfigError
+from kvorum.network.resolving import listening_socket, resolve
 from kvorum.ops.backup.service.metrics import ServiceMetrics
-from kvorum.resolving import listening_socket, resolve
 
 CLIENT_S_MAX: Final = 10.0
 """The idle timeout of a connection."""

@@ -12,7 +12,7 @@ from kvorum.client.calls.endpoint import Endpoint, TlsUse
 from kvorum.client.calls.http_proxy import open_tunnel, proxy_for
 from kvorum.client.calls.status import CLOSED, describe_loss
 from kvorum.client.calls.tls import ClientTls, LoadedTls, TlsOptions
-from kvorum.dialing import closed_on_error, dial_tcp, dial_unix
+from kvorum.network.dialing import closed_on_error, dial_tcp, dial_unix
 
 DIAL_TIMED_OUT: Final = "connection timed out"
 HANDSHAKE_FAILED: Final = "authentication handshake failed: "

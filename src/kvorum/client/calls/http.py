@@ -7,7 +7,7 @@ from typing import Any
 
 from kvorum.client.calls.endpoint import TlsUse, parse_endpoint
 from kvorum.client.calls.tls import ClientTls, TlsOptions
-from kvorum.dialing import dial_blocking
+from kvorum.network.dialing import dial_blocking
 from kvorum.tls.blocking import RECORD_BYTES_MAX, TlsSocket
 
 

@@ -18,7 +18,7 @@ lazy from dns.resolver import NXDOMAIN, NoAnswer
 
 from kvorum.errors import ConfigError
 from kvorum.golang.text import read_digits
-from kvorum.resolving import canonical_address, dns_resolver
+from kvorum.network.resolving import canonical_address, dns_resolver
 
 SERVER_VARIABLE = "KVORUM_DNS_SERVER"
 

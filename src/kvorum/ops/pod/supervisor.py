@@ -11,6 +11,7 @@ from urllib.parse import urlsplit
 
 from kvorum.errors import KvorumError
 from kvorum.files.presence import path_exists
+from kvorum.network.resolving import resolve
 from kvorum.ops.errors import OperationError
 from kvorum.ops.invocation import Invocation
 from kvorum.ops.members.execute import CHANGE_S_MAX
@@ -22,7 +23,6 @@ from kvorum.ops.pod.new_cluster import stage_cluster
 from kvorum.ops.pod.observer import Observer
 from kvorum.ops.pod.quorum import Quorum, QuorumFinder
 from kvorum.ops.pod.settings import PodSettings
-from kvorum.resolving import resolve
 
 BUSY_S: Final = 0.5
 IDLE_S: Final = 5.0

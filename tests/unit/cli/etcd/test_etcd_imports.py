@@ -45,7 +45,7 @@ UNRESOLVED = {
     "kvorum.embed.tls": "at the start, with generated certificates",
     "kvorum.embed.tracing": "at the start, with tracing",
     "kvorum.embed.tuning": "at the start, with mlock",
-    "kvorum.resolving": "on a lookup's own thread, where a failure is a failed lookup",
+    "kvorum.network.resolving": "on a lookup's own thread, where a failure is a failed lookup",
 }
 """The modules whose lazy imports a member with TLS has not loaded, and when it would."""
 PROGRAM = """
@@ -123,7 +123,7 @@ def test_each_lazy_import_of_a_serving_member_is_accounted_for(tmp_path):
     with embedded(tmp_path, listen_client_urls=["https://127.0.0.1:0"], **files) as (process, *_):
         late, *unresolved = stop(process)
     assert not late
-    assert "kvorum.resolving" in unresolved
+    assert "kvorum.network.resolving" in unresolved
     assert set(unresolved) <= UNRESOLVED.keys()
 
 

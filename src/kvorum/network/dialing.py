@@ -15,7 +15,7 @@ from contextlib import contextmanager
 from functools import partial
 from typing import Any, Final
 
-from kvorum.resolving import look_up_host, socket_address
+from kvorum.network.resolving import look_up_host, socket_address
 from kvorum.runtime.threads import start_call
 
 STAGGER_S: Final = 0.25

@@ -11,12 +11,12 @@ from typing import Any
 import pytest
 import uvloop
 
-from kvorum import dialing
 from kvorum.client.calls.http import http_connection
 from kvorum.config.config import Config
-from kvorum.dialing import dial_blocking, dial_tcp
 from kvorum.embed.discovery_registry import Registered
 from kvorum.embed.discovery_v2 import V2Discovery
+from kvorum.network import dialing
+from kvorum.network.dialing import dial_blocking, dial_tcp
 from kvorum.peer.http import PeerConnection, PeerHttpError
 from tests.support.dns import Zone, black_hole
 from tests.support.waiting import TIMEOUT_S

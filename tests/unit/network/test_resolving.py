@@ -1,6 +1,6 @@
 import pytest
 
-from kvorum.resolving import dns_resolver, look_up_address, look_up_host, resolve
+from kvorum.network.resolving import dns_resolver, look_up_address, look_up_host, resolve
 from tests.support.dns import Zone, reverse_name
 from tests.support.waiting import TIMEOUT_S, wait_until
 
