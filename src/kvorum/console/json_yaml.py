@@ -7,7 +7,7 @@ import json
 import re
 from typing import Any
 
-from kvorum.ops.exact_json import Number, read_json
+from kvorum.ops.formats.exact_json import Number, read_json
 
 _PLAIN = re.compile(
     r"(?!(?i:[yn]|yes|no|on|off|true|false|null)\Z)[A-Za-z_/][\w./@-]*( [\w./@-]+)*"

@@ -6,8 +6,8 @@ from typing import Any
 
 from kvorum.console.json_yaml import json_as_yaml
 from kvorum.ops.deploy.pods import as_yaml
-from kvorum.ops.exact_json import read_json
-from kvorum.ops.invisible import CONTROL, visible
+from kvorum.ops.formats.exact_json import read_json
+from kvorum.ops.formats.invisible import CONTROL, visible
 from kvorum.ops.keys.kubernetes import decode, is_object, is_secret, to_serializable
 from kvorum.proto.kv_pb2 import KeyValue
 

@@ -16,7 +16,7 @@ from kvorum.client import ConnectDeadlineError
 from kvorum.errors import ConfigError
 from kvorum.ops import static_pod
 from kvorum.ops.doctor.node import check_copies, check_image_and_data
-from kvorum.ops.documents import read_manifest
+from kvorum.ops.formats.documents import read_manifest
 from kvorum.ops.printed_commands import PrintedCommands
 
 

@@ -9,8 +9,8 @@ lazy import yaml
 from kvorum.errors import ConfigError
 from kvorum.ops.command_line import flags_of
 from kvorum.ops.deploy.paths import flag_paths, has_remote_store
-from kvorum.ops.exact_json import Number
-from kvorum.ops.invisible import INVISIBLE, visible
+from kvorum.ops.formats.exact_json import Number
+from kvorum.ops.formats.invisible import INVISIBLE, visible
 
 KUBEADM_PKI = "/etc/kubernetes/pki/etcd"
 NAMESPACE = "kube-system"

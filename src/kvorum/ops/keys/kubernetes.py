@@ -11,7 +11,7 @@ from contextvars import ContextVar
 from dataclasses import dataclass
 from typing import Any, Final
 
-from kvorum.ops.exact_json import as_dict, read_json
+from kvorum.ops.formats.exact_json import as_dict, read_json
 from kvorum.ops.keys.kubernetes_schema import (
     MAGIC,
     UNKNOWN,

@@ -20,7 +20,7 @@ from google.protobuf.empty_pb2 import Empty
 from google.protobuf.message import DecodeError
 from google.protobuf.unknown_fields import UnknownFieldSet
 
-from kvorum.ops.exact_json import read_json, write_json
+from kvorum.ops.formats.exact_json import read_json, write_json
 from kvorum.proto.wire import to_signed
 
 PATH: Final = Path(__file__).with_suffix(".json")

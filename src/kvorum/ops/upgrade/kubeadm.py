@@ -31,8 +31,8 @@ from kvorum.ops.deploy.image_names import (
     tag_of,
 )
 from kvorum.ops.deploy.pods import as_yaml
-from kvorum.ops.documents import parse_object
 from kvorum.ops.errors import OperationError, ProgressCallback
+from kvorum.ops.formats.documents import parse_object
 from kvorum.ops.polling import poll_until
 from kvorum.ops.static_pod import StaticPod
 from kvorum.ops.upgrade.preflight import PreflightFinding, Unchecked

@@ -14,7 +14,7 @@ from kvorum.errors import ConfigError
 from kvorum.ops.backup.catalog.layout import format_time
 from kvorum.ops.deploy.pods import as_yaml
 from kvorum.ops.errors import OperationError
-from kvorum.ops.exact_json import write_json
+from kvorum.ops.formats.exact_json import write_json
 from kvorum.ops.keys.history import KeyHistory
 from kvorum.ops.keys.kubernetes import (
     Hidden,

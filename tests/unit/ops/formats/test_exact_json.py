@@ -3,7 +3,7 @@
 import pytest
 
 from kvorum.ops.deploy.pods import as_yaml
-from kvorum.ops.exact_json import read_json, write_json
+from kvorum.ops.formats.exact_json import read_json, write_json
 from kvorum.ops.keys.kubernetes import decode, flatten, manifest_of, parse_object, to_serializable
 from kvorum.proto.kv_pb2 import KeyValue
 

@@ -1,0 +1,1 @@
+"""JSON, YAML and text, read and written without a change of their meaning."""
