@@ -19,11 +19,11 @@ import pytest
 from kvorum.client import Client, prefix_range
 from kvorum.ops.archive.opening import ArchiveRequest, open_archive
 from kvorum.ops.backup.catalog.layout import format_time
-from kvorum.ops.checks import Checks
-from kvorum.ops.errors import RefusedError
 from kvorum.ops.keys.history_reader import Gap, History
 from kvorum.ops.keys.sealed import SealedFile, SealedKeys
 from kvorum.ops.keys.undelete import Selection, find_deleted, find_last_deletion
+from kvorum.ops.operation.checks import Checks
+from kvorum.ops.operation.errors import RefusedError
 from kvorum.runtime.clock import unix_ms
 from tests.support.backups import backup_service, backups_of
 from tests.support.cluster import start_member

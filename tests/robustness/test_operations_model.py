@@ -15,9 +15,9 @@ from urllib.request import urlopen
 
 import pytest
 
-from kvorum.ops.checks import Checks
 from kvorum.ops.command_line import is_kvorum
-from kvorum.ops.errors import RefusedError
+from kvorum.ops.operation.checks import Checks
+from kvorum.ops.operation.errors import RefusedError
 from kvorum.ops.recovery.sources import DataDirSource
 from tests.robustness.healthy_runs import check_healthy, draw_healthy
 from tests.robustness.recoveries import Recovery, check_recovery, draw_recovery

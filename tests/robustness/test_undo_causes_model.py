@@ -13,7 +13,6 @@ import pytest
 
 from kvorum.client import Client, prefix_range
 from kvorum.ops.archive.opening import ArchiveRequest, open_archive
-from kvorum.ops.checks import Checks
 from kvorum.ops.keys.history_reader import History
 from kvorum.ops.keys.kubernetes import parent_keys, split_key
 from kvorum.ops.keys.kubernetes_causes import plan_objects
@@ -22,6 +21,7 @@ from kvorum.ops.keys.kubernetes_roots import learn_roots
 from kvorum.ops.keys.reader import Difference
 from kvorum.ops.keys.sealed import SealedFile, SealedKeys
 from kvorum.ops.keys.undelete import Selection, find_deleted
+from kvorum.ops.operation.checks import Checks
 from tests.support.calls import Calls
 from tests.support.cluster import start_member
 from tests.support.ops_cli import answer_of

@@ -28,7 +28,7 @@ from kvorum.ops.backup.service.metrics import ServiceMetrics
 from kvorum.ops.backup.service.service import Service
 from kvorum.ops.backup.stores.store import DirectoryStore
 from kvorum.ops.backup.workdir import work_directory
-from kvorum.ops.errors import OperationError
+from kvorum.ops.operation.errors import OperationError
 from kvorum.ops.verify.verdict import Verdict
 from kvorum.rules.schedule import Schedule
 from tests.runbook.test_backup_integrity import serving

@@ -6,8 +6,8 @@ from functools import partial
 import pytest
 
 from kvorum.client import Client
-from kvorum.ops.checks import Checks
 from kvorum.ops.invocation import Invocation
+from kvorum.ops.operation.checks import Checks
 from kvorum.ops.pod.password import FILE_VARIABLE, read_password
 from kvorum.ops.pod.quorum import QuorumFinder
 from kvorum.ops.pod.release import Release

@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 
 from kvorum.datadir.amend import read_revision
-from kvorum.ops.checks import Checks
+from kvorum.ops.operation.checks import Checks
 from kvorum.ops.pod import new_cluster, volume
 from kvorum.ops.pod.settings import PodSettings
 from kvorum.ops.recovery.survivor import Survivor

@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from kvorum.ops.checks import Checks
+from kvorum.ops.operation.checks import Checks
 from kvorum.ops.recovery.survivor import Survivor
 from tests.support.background import background_runs, start_with_printed_flags
 from tests.support.calls import Calls

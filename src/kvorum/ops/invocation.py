@@ -4,8 +4,8 @@ import asyncio
 from dataclasses import dataclass
 
 from kvorum.client import Client, TlsOptions
-from kvorum.ops.checks import Checks
 from kvorum.ops.cluster_status import MemberView, fetch_cluster_status
+from kvorum.ops.operation.checks import Checks
 lazy from kvorum.ops.http_probes import HttpProbe, fetch, probe_member
 
 

@@ -2,8 +2,8 @@
 
 import pytest
 
-from kvorum.ops.errors import RefusedError
 from kvorum.ops.journal import RestartEntry, open_journal
+from kvorum.ops.operation.errors import RefusedError
 from kvorum.ops.upgrade.swaps import file_swap, resume_swap
 from kvorum.ops.upgrade.target import Target
 from kvorum.ops.verify.baseline import ClusterBaseline

@@ -11,7 +11,6 @@ import pytest
 
 from kvorum.cli.kvorum.commands.keys.rollback import as_planned
 from kvorum.client import Client, prefix_range
-from kvorum.ops.errors import RefusedError
 from kvorum.ops.keys import reader
 from kvorum.ops.keys.batches import OPS_MAX, Skip, Writer
 from kvorum.ops.keys.history_reader import History
@@ -20,6 +19,7 @@ from kvorum.ops.keys.pager import Range
 from kvorum.ops.keys.rollback import Plan, apply_plan, plan_rollback
 from kvorum.ops.keys.sealed import SealedFile, SealedKeys
 from kvorum.ops.keys.undelete import Selection, find_deleted, plan_undelete
+from kvorum.ops.operation.errors import RefusedError
 from kvorum.proto.wire import delimited
 from tests.support.seeds import seeds
 from tests.support.servers import start_server

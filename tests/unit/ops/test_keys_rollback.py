@@ -7,13 +7,13 @@ from typing import Any
 import pytest
 
 from kvorum.client import Client, prefix_range
-from kvorum.ops.errors import OperationError, RefusedError
 from kvorum.ops.keys.batches import CHANGES_BYTES_MAX, Skip, Writer
 from kvorum.ops.keys.history_reader import History
 from kvorum.ops.keys.reader import _has_reliable_progress
 from kvorum.ops.keys.rollback import apply_plan, plan_rollback
 from kvorum.ops.keys.sealed import SealedFile, SealedKeys
 from kvorum.ops.keys.undelete import Selection, find_deleted, plan_undelete
+from kvorum.ops.operation.errors import OperationError, RefusedError
 from tests.support.seeds import seeds
 from tests.support.servers import Server, start_server
 

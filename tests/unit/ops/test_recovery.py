@@ -21,9 +21,9 @@ from kvorum.datadir.inputs import open_input
 from kvorum.datadir.verify import verify_data_dir
 from kvorum.errors import ConfigError
 from kvorum.mvcc.revision import row_key
-from kvorum.ops.checks import Checks
 from kvorum.ops.cluster_status import ClusterView, MemberView
-from kvorum.ops.errors import OperationError
+from kvorum.ops.operation.checks import Checks
+from kvorum.ops.operation.errors import OperationError
 from kvorum.ops.recovery.quorum import Recovered, force_new_cluster
 from kvorum.ops.recovery.sources import DataDirSource
 from kvorum.ops.recovery.survivor import Survivor, read_survivors
@@ -220,7 +220,7 @@ async def test_recovery_of_database_over_default_quota_raises_no_alarm(tmp_path:
 KILLED_RECOVERY = """\
 import os, sys
 from pathlib import Path
-from kvorum.ops.checks import Checks
+from kvorum.ops.operation.checks import Checks
 from kvorum.ops.recovery.quorum import Survivor, force_new_cluster
 allowed = iter(range(int(sys.argv[2])))
 def die(event, _):

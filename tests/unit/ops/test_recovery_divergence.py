@@ -7,8 +7,8 @@ import pytest
 
 from kvorum.cluster.member import Member
 from kvorum.cluster.members import add_change
-from kvorum.ops.checks import Checks
-from kvorum.ops.errors import RefusedError
+from kvorum.ops.operation.checks import Checks
+from kvorum.ops.operation.errors import RefusedError
 from kvorum.ops.recovery.replay import apply_wal
 from kvorum.ops.recovery.sources import DataDirSource
 from kvorum.proto.raft_internal_pb2 import InternalRaftRequest

@@ -15,9 +15,9 @@ from kvorum.cluster.member import Member
 from kvorum.cluster.members import add_change, promote_change, remove_change, update_change
 from kvorum.datadir.inputs import open_input
 from kvorum.errors import ConfigError
-from kvorum.ops.checks import Checks
 from kvorum.ops.doctor.directory import check_data_dir
-from kvorum.ops.errors import RefusedError
+from kvorum.ops.operation.checks import Checks
+from kvorum.ops.operation.errors import RefusedError
 from kvorum.ops.recovery import quorum
 from kvorum.ops.recovery.replay import apply_wal
 from kvorum.proto.raft_internal_pb2 import InternalRaftRequest

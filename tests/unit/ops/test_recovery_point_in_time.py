@@ -6,7 +6,7 @@ from kvorum.cli.kvorum.backup_listing import catalog_text
 from kvorum.errors import ConfigError
 from kvorum.ops.backup.catalog.layout import Backup, Catalog, Segment, Unusable, format_time
 from kvorum.ops.backup.catalog.origin import REPLACES
-from kvorum.ops.errors import OperationError
+from kvorum.ops.operation.errors import OperationError
 from kvorum.ops.recovery.point_in_time import RestoreTarget, choose_backups
 from tests.support.cases import for_each
 

@@ -9,7 +9,7 @@ import pytest
 from kvorum.datadir.baseline import DatabaseBaseline, Identity, verify_result
 from kvorum.datadir.inputs import open_input
 from kvorum.datadir.restore import check_options
-from kvorum.ops.errors import OperationError
+from kvorum.ops.operation.errors import OperationError
 from kvorum.ops.recovery.restore import create_data_dir, derived_token
 from kvorum.proto.versions import Version
 from tests.support.datadir.files import make_database, make_snapshot, names_below, options

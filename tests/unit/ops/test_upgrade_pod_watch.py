@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from kvorum.ops.errors import OperationError
+from kvorum.ops.operation.errors import OperationError
 from kvorum.ops.upgrade.pod_watch import RUNNING, STARTING, STOPPING, PodWatch, describe_pod
 from tests.support.crictl import Crictl, container
 

@@ -10,7 +10,7 @@ from pathlib import Path
 
 import pytest
 
-from kvorum.ops.errors import RefusedError
+from kvorum.ops.operation.errors import RefusedError
 from kvorum.ops.upgrade.process_lookup import find_process
 from kvorum.ops.upgrade.replace_binary import TargetBinary, prepare
 from kvorum.ops.upgrade.swaps import BinarySwap

@@ -2,7 +2,7 @@
 
 from unittest.mock import AsyncMock, Mock
 
-from kvorum.ops.errors import OperationError
+from kvorum.ops.operation.errors import OperationError
 from kvorum.ops.upgrade.restart import MemberRestart
 
 

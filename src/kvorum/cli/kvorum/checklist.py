@@ -8,7 +8,7 @@ from contextlib import contextmanager
 from typing import Final
 
 from kvorum.cli.shared.stdio import stdin, write_error
-from kvorum.ops.errors import OperationError
+from kvorum.ops.operation.errors import OperationError
 
 _RESTORE: Final = (
     "This command creates the data directories, at a revision that no client has seen."

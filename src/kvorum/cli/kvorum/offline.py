@@ -8,7 +8,7 @@ from kvorum.cli.kvorum.reporting import Outcome, refusal
 from kvorum.cli.shared.exits import CommandError
 from kvorum.cli.shared.interrupts import cleanup_on_signal
 from kvorum.errors import ConfigError, KvorumError
-from kvorum.ops.errors import RefusedError
+from kvorum.ops.operation.errors import RefusedError
 
 
 @contextmanager

@@ -7,8 +7,8 @@ from typing import Any
 from kvorum.cli.shared.cobra import Context
 from kvorum.cli.shared.exits import CommandError
 from kvorum.cli.shared.stdio import escape, write_error, write_text
-from kvorum.ops.errors import RefusedError
 from kvorum.ops.formats.exact_json import write_json
+from kvorum.ops.operation.errors import RefusedError
 
 FORMS = ("text", "json")
 

@@ -24,11 +24,11 @@ from kvorum.mvcc.revision import is_tombstone, main_of
 from kvorum.ops.archive.sources import SnapshotFile, Source, damaged_error
 from kvorum.ops.backup.catalog.layout import Backup, Segment, format_time
 from kvorum.ops.backup.catalog.recent import CHAINS
-from kvorum.ops.errors import ProgressCallback, RefusedError
 from kvorum.ops.keys.history_reader import Gap
 from kvorum.ops.keys.pager import Range, is_in_range
 from kvorum.ops.keys.reader import FIRST_REVISION, REPORT_INTERVAL_S, KeyAt
 from kvorum.ops.keys.sealed import Place, SealedFile, SealedKeys
+from kvorum.ops.operation.errors import ProgressCallback, RefusedError
 from kvorum.proto.kv_pb2 import KeyValue
 from kvorum.storage.buckets import decode_u64
 from kvorum.storage.files import Row

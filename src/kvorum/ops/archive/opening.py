@@ -29,10 +29,10 @@ from kvorum.ops.backup.catalog.recent import read_recent
 from kvorum.ops.backup.catalog.refusal import describe_option
 from kvorum.ops.backup.stores.fanout import to_daemon_thread
 from kvorum.ops.backup.stores.store import open_store
-from kvorum.ops.checks import Checks
-from kvorum.ops.errors import OperationError, RefusedError
 from kvorum.ops.keys.pager import PAGE_KEYS, Range
 from kvorum.ops.keys.reader import oldest_revision
+from kvorum.ops.operation.checks import Checks
+from kvorum.ops.operation.errors import OperationError, RefusedError
 from kvorum.ops.recovery.reading import verify_file
 from kvorum.proto.kv_pb2 import KeyValue
 from kvorum.proto.ranges import prefix_range

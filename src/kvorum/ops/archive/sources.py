@@ -18,8 +18,8 @@ from kvorum.ops.backup.catalog.codec import Unpacker
 from kvorum.ops.backup.catalog.fetch import download, read_heads
 from kvorum.ops.backup.catalog.layout import Backup, Segment, read_catalog
 from kvorum.ops.backup.stores.store import Store
-from kvorum.ops.errors import OperationError, RefusedError
 from kvorum.ops.keys.sealed import SealedFile
+from kvorum.ops.operation.errors import OperationError, RefusedError
 from kvorum.ops.recovery.point_in_time import RestoreTarget, find_backups
 from kvorum.ops.recovery.reading import revision_in
 from kvorum.storage.buckets import KEY

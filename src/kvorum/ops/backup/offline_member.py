@@ -8,7 +8,7 @@ import os
 import subprocess
 from pathlib import Path
 
-from kvorum.ops.errors import OperationError
+from kvorum.ops.operation.errors import OperationError
 from kvorum.runtime.children import module_command, module_environment
 
 

@@ -14,7 +14,7 @@ from kvorum.ops.doctor.findings import CLUSTER, Check, Finding, Findings, Severi
 from kvorum.ops.doctor.health import HEALTH_CHECKS
 from kvorum.ops.doctor.tokens import check_tokens
 from kvorum.ops.http_probes import HttpProbe, days_until, quantile_s
-from kvorum.ops.output import pluralize
+from kvorum.ops.operation.output import pluralize
 from kvorum.ops.quota import reported_quota, sizes_of
 from kvorum.ops.upgrade.preflight import check_upgrade, next_version
 from kvorum.proto.rpc_pb2 import StatusResponse

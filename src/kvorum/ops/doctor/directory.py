@@ -10,9 +10,9 @@ from kvorum.datadir.stopped import StoppedMember
 from kvorum.datadir.verify import verify_data_dir
 from kvorum.files.presence import path_exists
 from kvorum.golang.text import format_size
-from kvorum.ops.checks import Checks
 from kvorum.ops.doctor.findings import Check, Finding, Findings, Severity
-from kvorum.ops.output import pluralize
+from kvorum.ops.operation.checks import Checks
+from kvorum.ops.operation.output import pluralize
 from kvorum.ops.recovery.survivor import WAL_CHECK, Survivor, rescue_command
 from kvorum.ops.upgrade.preflight import V2_DATA_REMEDIATION
 from kvorum.proto.alarms import alarm_name

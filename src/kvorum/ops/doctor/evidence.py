@@ -18,10 +18,10 @@ from kvorum.ops.doctor.peer_access import check_peer_access
 from kvorum.ops.doctor.peer_urls import check_peer_urls
 from kvorum.ops.doctor.repairs import find_stopped_for_repair
 from kvorum.ops.doctor.tokens import probe_token
-from kvorum.ops.errors import RefusedError
 from kvorum.ops.http_probes import HttpProbe, fetch, presented_certificate, probe_member
 from kvorum.ops.keys.busy import Busiest, find_busiest
 from kvorum.ops.member_reads import read_revision
+from kvorum.ops.operation.errors import RefusedError
 from kvorum.ops.unpatched_members import Unpatched, exposed, find_leaking, find_unpatched
 from kvorum.ops.upgrade.process_lookup import find_process
 from kvorum.ops.upgrade.settings import Setting, forcing_setting, settings_of

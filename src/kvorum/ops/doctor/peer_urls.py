@@ -20,8 +20,8 @@ from kvorum.client import TlsOptions, parse_endpoint
 from kvorum.errors import ConfigError
 from kvorum.ops.cluster_status import ClusterView, MemberView
 from kvorum.ops.doctor.findings import Check, Finding, Severity
-from kvorum.ops.errors import OperationError
 from kvorum.ops.http_probes import HttpProbe, fetch, probe_member
+from kvorum.ops.operation.errors import OperationError
 from kvorum.ops.upgrade.process_lookup import find_process
 from kvorum.ops.upgrade.settings import CONFIG_FILE, settings_of
 

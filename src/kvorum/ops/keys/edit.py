@@ -10,12 +10,12 @@ from hashlib import sha256
 
 from kvorum.client import Client, compare_mod, compare_value, op_delete
 from kvorum.errors import PermissionDeniedError, WireError
-from kvorum.ops.errors import RefusedError
 from kvorum.ops.keys.batches import CHANGES_BYTES_MAX, operation_of
 from kvorum.ops.keys.history_reader import History
 from kvorum.ops.keys.pager import Range
 from kvorum.ops.keys.reader import changes, is_too_large
 from kvorum.ops.keys.rollback import detach_denied_leases, plan_rollback, require_range_guards
+from kvorum.ops.operation.errors import RefusedError
 from kvorum.proto.kv_pb2 import Event, KeyValue
 from kvorum.proto.rpc_pb2 import Compare, PutRequest, RequestOp
 

@@ -7,11 +7,11 @@ from dataclasses import dataclass, field
 
 from kvorum.client import Client
 from kvorum.errors import CompactedError, ConfigError, FutureRevisionError
-from kvorum.ops.errors import ProgressCallback
 from kvorum.ops.keys.history_reader import Gap, History, in_thread
 from kvorum.ops.keys.reader import FIRST_REVISION, changes, oldest_revision, read_versions
 from kvorum.ops.keys.replay_cost import is_replay_costly, warn_of_replay
 from kvorum.ops.keys.rollback import USE_STORE
+from kvorum.ops.operation.errors import ProgressCallback
 from kvorum.proto.kv_pb2 import Event, KeyValue
 
 

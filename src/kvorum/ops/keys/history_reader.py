@@ -10,7 +10,6 @@ from typing import TYPE_CHECKING
 
 from kvorum.client import Client
 from kvorum.errors import CompactedError
-from kvorum.ops.errors import ProgressCallback
 from kvorum.ops.keys.pager import PAGE_KEYS, Range, is_in_range
 from kvorum.ops.keys.reader import (
     FIRST_REVISION,
@@ -22,6 +21,7 @@ from kvorum.ops.keys.reader import (
     read_at,
 )
 from kvorum.ops.keys.replay_cost import warn_of_replay
+from kvorum.ops.operation.errors import ProgressCallback
 from kvorum.proto.kv_pb2 import Event, KeyValue
 from kvorum.runtime.threads import start_call
 

@@ -20,7 +20,7 @@ from kvorum.ops.keys.kubernetes_schema import (
     decode_object,
     to_json,
 )
-from kvorum.ops.output import pluralize
+from kvorum.ops.operation.output import pluralize
 from kvorum.proto.kv_pb2 import KeyValue
 
 ENCRYPTED: Final = b"k8s:enc:"

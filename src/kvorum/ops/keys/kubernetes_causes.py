@@ -15,7 +15,6 @@ from typing import Any, Final
 
 from kvorum.client import Client
 from kvorum.golang.quote import quote
-from kvorum.ops.errors import RefusedError
 from kvorum.ops.keys.deletions import (
     BUSY,
     INCIDENT_MS,
@@ -42,6 +41,7 @@ from kvorum.ops.keys.kubernetes import (
 )
 from kvorum.ops.keys.reader import KeyAt, oldest_revision, read, read_current
 from kvorum.ops.keys.undelete import SEE_DELETIONS, Selection
+from kvorum.ops.operation.errors import RefusedError
 from kvorum.proto.kv_pb2 import KeyValue
 from kvorum.proto.ranges import prefix_range
 from kvorum.runtime.clock import unix_ms

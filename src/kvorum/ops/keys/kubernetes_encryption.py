@@ -16,11 +16,11 @@ from typing import Final
 from google.protobuf.message import DecodeError
 
 from kvorum.golang.quote import quote
-from kvorum.ops.checks import Checks
 from kvorum.ops.keys.history_reader import History
 from kvorum.ops.keys.kubernetes import ENCRYPTED, object_prefix
 from kvorum.ops.keys.kubernetes_schema import last_fields
 from kvorum.ops.keys.reader import read
+from kvorum.ops.operation.checks import Checks
 from kvorum.proto.kv_pb2 import KeyValue
 from kvorum.proto.ranges import prefix_range
 

@@ -18,7 +18,6 @@ from dataclasses import replace
 from typing import Any, Final
 
 from kvorum.golang.quote import quote
-from kvorum.ops.errors import RefusedError
 from kvorum.ops.keys.history_reader import History
 from kvorum.ops.keys.kubernetes import (
     has_unknown_fields,
@@ -33,6 +32,7 @@ from kvorum.ops.keys.kubernetes import (
 )
 from kvorum.ops.keys.kubernetes_schema import to_json
 from kvorum.ops.keys.reader import Difference, read
+from kvorum.ops.operation.errors import RefusedError
 from kvorum.proto.kv_pb2 import KeyValue
 from kvorum.proto.ranges import prefix_range
 

@@ -18,7 +18,6 @@ from kvorum.errors import (
 )
 from kvorum.golang.quote import quote
 from kvorum.ops.cluster_status import fetch_cluster_status
-from kvorum.ops.errors import OperationError, RefusedError
 from kvorum.ops.keys.batches import (
     CHANGES_BYTES_MAX,
     CHANGES_MAX,
@@ -42,6 +41,7 @@ from kvorum.ops.keys.reader import (
     read,
     read_versions,
 )
+from kvorum.ops.operation.errors import OperationError, RefusedError
 from kvorum.proto.kv_pb2 import KeyValue
 from kvorum.proto.rpc_pb2 import Compare, RequestOp, TxnRequest
 from kvorum.proto.versions import Version

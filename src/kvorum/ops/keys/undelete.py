@@ -13,13 +13,13 @@ from typing import Final
 from kvorum.client import Client
 from kvorum.errors import CompactedError
 from kvorum.golang.quote import quote
-from kvorum.ops.errors import RefusedError
 from kvorum.ops.keys.batches import Leases, Planned, Skip, compare_live
 from kvorum.ops.keys.history_reader import Gap, History
 from kvorum.ops.keys.kubernetes import NAMESPACES, root_of, split_key
 from kvorum.ops.keys.pager import Range, is_in_range
 from kvorum.ops.keys.rollback import compacted_error, explaining_revisions
 from kvorum.ops.keys.sealed import SealedKeys
+from kvorum.ops.operation.errors import RefusedError
 from kvorum.proto.kv_pb2 import KeyValue
 from kvorum.proto.ranges import prefix_range
 

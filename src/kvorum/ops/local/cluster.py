@@ -39,7 +39,7 @@ from kvorum.ops.local.member import (
 from kvorum.ops.local.pki import Certificates
 from kvorum.ops.members.execute import initial_cluster, remove_member, retry_member_change
 from kvorum.ops.members.plan import NewMember
-from kvorum.ops.output import pluralize
+from kvorum.ops.operation.output import pluralize
 from kvorum.proto.rpc_pb2 import StatusResponse
 
 SIZES = (1, 3, 5, 7)

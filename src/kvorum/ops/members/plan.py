@@ -18,8 +18,8 @@ from enum import Enum
 
 from kvorum.errors import ConfigError
 from kvorum.ops.cluster_status import ClusterView, MemberView
-from kvorum.ops.errors import RefusedError
-from kvorum.ops.output import pluralize
+from kvorum.ops.operation.errors import RefusedError
+from kvorum.ops.operation.output import pluralize
 
 
 @dataclass(frozen=True)

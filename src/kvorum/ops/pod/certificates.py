@@ -18,8 +18,8 @@ from typing import Final
 
 from kvorum.client import TlsOptions
 from kvorum.errors import ConfigError
-from kvorum.ops.errors import OperationError, ProgressCallback
 from kvorum.ops.http_probes import presented_certificate
+from kvorum.ops.operation.errors import OperationError, ProgressCallback
 from kvorum.ops.pod import kubernetes
 from kvorum.ops.pod.crl import HAS_CRL
 from kvorum.ops.pod.release import read_replicas

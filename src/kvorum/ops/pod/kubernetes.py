@@ -11,7 +11,7 @@ from typing import Any, Final
 
 from kvorum.client import TlsOptions
 from kvorum.client.calls.http import http_connection
-from kvorum.ops.errors import OperationError
+from kvorum.ops.operation.errors import OperationError
 
 ACCOUNT: Final = Path("/var/run/secrets/kubernetes.io/serviceaccount")
 TIMEOUT_S: Final = 3.0

@@ -5,7 +5,7 @@ from typing import Final
 
 from kvorum.datadir.raft_state import read_raft_state
 from kvorum.errors import KvorumError
-from kvorum.ops.errors import ProgressCallback
+from kvorum.ops.operation.errors import ProgressCallback
 from kvorum.ops.pod.decision import Action
 from kvorum.ops.pod.facts import Facts
 from kvorum.ops.pod.release import REPLICAS_MAX

@@ -6,7 +6,7 @@ from dataclasses import replace
 
 from kvorum.datadir.raft_state import read_raft_state
 from kvorum.errors import CorruptionError, DecodeError, KvorumError
-from kvorum.ops.errors import ProgressCallback
+from kvorum.ops.operation.errors import ProgressCallback
 from kvorum.ops.pod import volume
 from kvorum.ops.pod.decision import needs_history
 from kvorum.ops.pod.facts import Facts, History, Peer

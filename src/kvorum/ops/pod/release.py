@@ -4,7 +4,7 @@ import re
 from collections.abc import Iterable, Sequence
 from typing import Final, NamedTuple
 
-from kvorum.ops.errors import OperationError
+from kvorum.ops.operation.errors import OperationError
 from kvorum.ops.pod import kubernetes
 from kvorum.ops.pod.facts import FOREIGN_POD, NO_POD, Record
 

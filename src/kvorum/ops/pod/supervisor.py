@@ -12,9 +12,9 @@ from urllib.parse import urlsplit
 from kvorum.errors import KvorumError
 from kvorum.files.presence import path_exists
 from kvorum.network.resolving import resolve
-from kvorum.ops.errors import OperationError
 from kvorum.ops.invocation import Invocation
 from kvorum.ops.members.execute import CHANGE_S_MAX
+from kvorum.ops.operation.errors import OperationError
 from kvorum.ops.pod import volume
 from kvorum.ops.pod.decision import HALTS, Action, current_record, decide, is_surplus
 from kvorum.ops.pod.facts import Facts, Ids, Record

@@ -13,7 +13,7 @@ from kvorum.datadir.dump_requests import decoded_metadata
 from kvorum.datadir.staging import Staging
 from kvorum.errors import ConfigError, CorruptionError, DecodeError
 from kvorum.files.durable import fsync_directory
-from kvorum.ops.errors import OperationError
+from kvorum.ops.operation.errors import OperationError
 from kvorum.ops.pod.facts import Ids
 from kvorum.proto.etcdserver_pb2 import Metadata
 from kvorum.storage.buckets import AUTH, AUTH_ENABLED

@@ -9,7 +9,7 @@ from collections.abc import Iterable, Iterator, Set
 from typing import Final
 
 from kvorum.datadir.incremental import PointInTimeView
-from kvorum.ops.checks import Checks
+from kvorum.ops.operation.checks import Checks
 from kvorum.proto.rpc_pb2 import CORRUPT, AlarmMember
 from kvorum.storage.buckets import ALARM
 from kvorum.storage.files import DatabaseFile, Row

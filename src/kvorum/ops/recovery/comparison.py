@@ -18,8 +18,8 @@ from kvorum.datadir.inputs import open_input
 from kvorum.datadir.key_index import live_rows
 from kvorum.mvcc.keyvalue import key_of
 from kvorum.mvcc.revision import first_row, main_of
-from kvorum.ops.checks import Checks
-from kvorum.ops.errors import RefusedError
+from kvorum.ops.operation.checks import Checks
+from kvorum.ops.operation.errors import RefusedError
 from kvorum.ops.recovery.replay import replay_copy
 from kvorum.ops.recovery.survivor import Survivor
 from kvorum.ops.verify.verdict import SAME, Item, Verdict, first_difference

@@ -9,8 +9,8 @@ from kvorum.datadir.dump import find_wal_directory
 from kvorum.datadir.rescue import rescue_database
 from kvorum.datadir.stopped import StoppedMember
 from kvorum.errors import ConfigError, CorruptionError
-from kvorum.ops.checks import Checks
-from kvorum.ops.errors import RefusedError
+from kvorum.ops.operation.checks import Checks
+from kvorum.ops.operation.errors import RefusedError
 from kvorum.storage.bbolt import is_bolt
 from kvorum.storage.files import check_rows
 from kvorum.wal import valid_snapshot_entries

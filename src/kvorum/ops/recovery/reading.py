@@ -9,7 +9,7 @@ from kvorum.datadir.sha import ChecksumVerifier
 from kvorum.errors import ConfigError, CorruptionError
 from kvorum.ops.backup.catalog.layout import Backup, Segment, format_time
 from kvorum.ops.backup.catalog.timeline import windows_at
-from kvorum.ops.checks import CHECKSUM_CHECK, Checks
+from kvorum.ops.operation.checks import CHECKSUM_CHECK, Checks
 from kvorum.ops.recovery.point_in_time import RestoreTarget
 
 

@@ -8,7 +8,7 @@ from kvorum.datadir.restore import RestoreOptions, restore
 from kvorum.datadir.stopped import StoppedMember
 from kvorum.logs.logger import NO_LOG
 from kvorum.ops.backup.offline_member import run_offline_member
-from kvorum.ops.errors import OperationError
+from kvorum.ops.operation.errors import OperationError
 from kvorum.ops.recovery.survivor import Survivor, applied_index
 from kvorum.proto.raftpb import Entry, EntryType
 from kvorum.proto.versions import DEFAULT_SERVER_VERSION, EMULATED_MINORS

@@ -20,8 +20,8 @@ from kvorum.datadir.stopped import StoppedMember
 from kvorum.datadir.stored_state import check_indexes, index_of
 from kvorum.errors import ConfigError, CorruptionError, KvorumError
 from kvorum.files.presence import path_exists
-from kvorum.ops.checks import Checks
-from kvorum.ops.errors import OperationError
+from kvorum.ops.operation.checks import Checks
+from kvorum.ops.operation.errors import OperationError
 from kvorum.ops.recovery.alarms import corrupt_in
 from kvorum.proto.raft_internal_pb2 import InternalRaftRequest
 from kvorum.proto.raftpb import ConfChange, ConfChangeType, ConfState, Entry, EntryType

@@ -31,9 +31,9 @@ from kvorum.ops.deploy.image_names import (
     tag_of,
 )
 from kvorum.ops.deploy.pods import as_yaml
-from kvorum.ops.errors import OperationError, ProgressCallback
 from kvorum.ops.formats.documents import parse_object
-from kvorum.ops.polling import poll_until
+from kvorum.ops.operation.errors import OperationError, ProgressCallback
+from kvorum.ops.operation.polling import poll_until
 from kvorum.ops.static_pod import StaticPod
 from kvorum.ops.upgrade.preflight import PreflightFinding, Unchecked
 from kvorum.ops.upgrade.process_lookup import find_process

@@ -12,7 +12,7 @@ Source: the log of kubelet 1.34; kubeadm's `timeouts.upgradeManifests`.
 
 from typing import Any, Final
 
-from kvorum.ops.errors import OperationError
+from kvorum.ops.operation.errors import OperationError
 from kvorum.ops.upgrade import runtime
 from kvorum.ops.upgrade.process_lookup import identities_with, identity_of, is_alive
 

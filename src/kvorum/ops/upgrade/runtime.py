@@ -13,7 +13,7 @@ from dataclasses import dataclass
 from shutil import which
 from typing import Any, Final
 
-from kvorum.ops.errors import OperationError
+from kvorum.ops.operation.errors import OperationError
 
 CRICTL: Final = "crictl"
 QUERY_S_MAX: Final = 15.0

@@ -18,7 +18,7 @@ from typing import Any, Final
 
 from kvorum.files.durable import replace_file
 from kvorum.files.presence import path_exists
-from kvorum.ops.errors import OperationError
+from kvorum.ops.operation.errors import OperationError
 from kvorum.ops.upgrade import reexec
 from kvorum.ops.upgrade.image import NewImage
 from kvorum.ops.upgrade.pod_watch import PodWatch

@@ -15,9 +15,9 @@ from kvorum.client.keepalive import KeepAlive
 from kvorum.errors import CorruptClusterError, LeaseExistsError, NoSpaceError, WireError
 from kvorum.ops.cluster_status import NO_QUORUM
 from kvorum.ops.connection_errors import reason_of
-from kvorum.ops.errors import RefusedError
 from kvorum.ops.invocation import Invocation
-from kvorum.ops.polling import poll_until
+from kvorum.ops.operation.errors import RefusedError
+from kvorum.ops.operation.polling import poll_until
 
 LEASE_ID: Final = int.from_bytes(b"kvorum-r")
 TTL_S: Final = 15

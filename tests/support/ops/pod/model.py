@@ -26,7 +26,7 @@ from kvorum.errors import (
     RequestTimeoutError,
 )
 from kvorum.ops.cluster_status import ClusterView, MemberView
-from kvorum.ops.errors import OperationError
+from kvorum.ops.operation.errors import OperationError
 from kvorum.ops.pod import kubernetes, messages, new_cluster, observer, quorum, supervisor, volume
 from kvorum.ops.pod.facts import Ids, Peer
 from kvorum.ops.pod.release import VALUES_HASH, Release

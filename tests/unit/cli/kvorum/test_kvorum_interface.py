@@ -17,7 +17,7 @@ from kvorum.ops.backup.catalog.listing import backup_document
 from kvorum.ops.backup.service.metrics import ServiceMetrics
 from kvorum.ops.doctor.findings import Check, Finding, Severity
 from kvorum.ops.local.member import LocalMember
-from kvorum.ops.output import pluralize
+from kvorum.ops.operation.output import pluralize
 from kvorum.ops.upgrade import preflight
 from kvorum.tls.inspection import Certificate
 from tests.support.ops.backup.sample import BACKUP

@@ -7,7 +7,7 @@ from cryptography import x509
 
 from kvorum.errors import ConfigError
 from kvorum.files.durable import replace_file
-from kvorum.ops.errors import OperationError
+from kvorum.ops.operation.errors import OperationError
 from kvorum.ops.pod import certificates, kubernetes
 from kvorum.ops.pod.crl import follow_crl
 from kvorum.tls.blocks import decode

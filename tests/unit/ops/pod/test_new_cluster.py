@@ -10,7 +10,7 @@ from kvorum.auth.passwords import hash_password, is_password
 from kvorum.auth.store import AuthStore
 from kvorum.datadir.amend import read_revision
 from kvorum.errors import ConfigError
-from kvorum.ops.errors import OperationError
+from kvorum.ops.operation.errors import OperationError
 from kvorum.ops.pod import new_cluster, volume
 from kvorum.ops.pod.password import read_password
 from kvorum.ops.pod.settings import PodSettings

@@ -3,7 +3,7 @@ import shutil
 
 import pytest
 
-from kvorum.ops.errors import OperationError
+from kvorum.ops.operation.errors import OperationError
 from kvorum.ops.pod.volume import Ids, create, database_of, is_auth_enabled, read_ids
 from kvorum.storage.backend import Backend
 from kvorum.storage.buckets import AUTH, AUTH_ENABLED

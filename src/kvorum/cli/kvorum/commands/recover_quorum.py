@@ -19,8 +19,8 @@ from kvorum.client import ConnectDeadlineError
 from kvorum.datadir.amend import read_revision
 from kvorum.errors import ConfigError
 from kvorum.ops.cluster_status import ClusterView, MemberView, fetch_cluster_status
-from kvorum.ops.errors import OperationError
 from kvorum.ops.members.plan import add_command
+from kvorum.ops.operation.errors import OperationError
 from kvorum.ops.recovery.alarms import CORRUPT_CHECK
 from kvorum.ops.recovery.bump import BUMP, BUMP_HELP, add_bump
 from kvorum.ops.recovery.quorum import PEERS_CHECK, check_recovery, force_new_cluster

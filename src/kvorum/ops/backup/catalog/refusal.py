@@ -7,7 +7,7 @@ from kvorum.ops.backup.catalog.lineage import Lineage
 from kvorum.ops.backup.catalog.recent import read_recent
 from kvorum.ops.backup.stores.errors import StoreError
 from kvorum.ops.backup.stores.store import Store
-from kvorum.ops.errors import ProgressCallback
+from kvorum.ops.operation.errors import ProgressCallback
 
 
 def describe_refusal(choice: Choice) -> str:

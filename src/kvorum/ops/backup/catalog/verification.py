@@ -16,8 +16,8 @@ from kvorum.ops.backup.catalog.layout import (
 )
 from kvorum.ops.backup.stores.errors import StoreError
 from kvorum.ops.backup.stores.store import Store
-from kvorum.ops.errors import ProgressCallback
-from kvorum.ops.output import pluralize
+from kvorum.ops.operation.errors import ProgressCallback
+from kvorum.ops.operation.output import pluralize
 
 
 @dataclass(frozen=True, slots=True)

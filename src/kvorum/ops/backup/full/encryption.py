@@ -4,7 +4,7 @@ from collections.abc import Sequence
 
 from kvorum.ops.backup.catalog.codec import ENCRYPTED
 from kvorum.ops.backup.catalog.layout import FULL, Catalog, sequence_number
-from kvorum.ops.errors import RefusedError
+from kvorum.ops.operation.errors import RefusedError
 
 
 class UnencryptedError(RefusedError):

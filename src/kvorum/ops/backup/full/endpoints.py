@@ -17,9 +17,9 @@ from kvorum.ops.backup.stores.fanout import to_daemon_thread
 from kvorum.ops.backup.stores.store import Store
 from kvorum.ops.cluster_status import ClusterView, MemberView, fetch_cluster_status, fetch_status
 from kvorum.ops.defrag import is_local
-from kvorum.ops.errors import RefusedError
 from kvorum.ops.foreign_endpoints import find_foreign_endpoints
 from kvorum.ops.member_reads import list_members
+from kvorum.ops.operation.errors import RefusedError
 from kvorum.proto.rpc_pb2 import MemberListResponse, StatusResponse
 
 

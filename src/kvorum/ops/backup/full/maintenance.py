@@ -16,7 +16,7 @@ from kvorum.ops.backup.stores.errors import StoreError
 from kvorum.ops.backup.stores.fanout import is_busy, to_daemon_thread
 from kvorum.ops.backup.stores.lock import StoreLock
 from kvorum.ops.backup.stores.store import Store
-from kvorum.ops.errors import RefusedError
+from kvorum.ops.operation.errors import RefusedError
 
 
 class StoreMaintenance:

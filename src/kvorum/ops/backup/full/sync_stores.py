@@ -28,7 +28,7 @@ from kvorum.ops.backup.full.backup import BackupJob
 from kvorum.ops.backup.full.retention import expired_in_lineage, retention_time
 from kvorum.ops.backup.stores.errors import MANIFEST, StoreError
 from kvorum.ops.backup.stores.store import Store, put_verified
-from kvorum.ops.output import pluralize
+from kvorum.ops.operation.output import pluralize
 
 
 class StoreSync:

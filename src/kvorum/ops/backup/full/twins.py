@@ -8,8 +8,8 @@ import asyncio
 
 from kvorum.client import Client, TlsOptions
 from kvorum.ops.cluster_status import ClusterView
-from kvorum.ops.errors import RefusedError
 from kvorum.ops.http_probes import probe_member
+from kvorum.ops.operation.errors import RefusedError
 
 START_ERROR_S = 1.0
 """A start time counts from the boot time, which the kernel truncates to seconds."""

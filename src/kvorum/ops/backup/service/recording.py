@@ -26,7 +26,7 @@ from kvorum.ops.backup.service.lease_ttls import LeaseTtls
 from kvorum.ops.backup.service.metrics import ServiceMetrics
 from kvorum.ops.backup.service.mirror import ChainMirror
 from kvorum.ops.backup.service.tasks import RetryDelay
-from kvorum.ops.polling import race
+from kvorum.ops.operation.polling import race
 from kvorum.runtime.clock import monotonic_s
 
 OPEN_S_MAX: Final = 10.0

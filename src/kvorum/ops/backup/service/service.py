@@ -25,8 +25,8 @@ from kvorum.ops.backup.stores.errors import StoreError
 from kvorum.ops.backup.stores.fanout import to_daemon_thread, wait_until_idle
 from kvorum.ops.backup.stores.lock import StoreLock
 from kvorum.ops.backup.stores.store import Store
-from kvorum.ops.errors import RefusedError
-from kvorum.ops.polling import race
+from kvorum.ops.operation.errors import RefusedError
+from kvorum.ops.operation.polling import race
 from kvorum.rules.schedule import Schedule
 from kvorum.runtime.clock import monotonic_s
 

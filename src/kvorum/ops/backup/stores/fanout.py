@@ -14,7 +14,7 @@ from weakref import WeakKeyDictionary
 
 from kvorum.ops.backup.stores.errors import StoreError
 from kvorum.ops.backup.stores.store import Store
-from kvorum.ops.errors import ProgressCallback
+from kvorum.ops.operation.errors import ProgressCallback
 from kvorum.runtime.threads import start_call
 
 GRACE_S: Final = 10.0

@@ -28,7 +28,7 @@ from kvorum.ops.backup.stores.fanout import to_daemon_thread
 from kvorum.ops.backup.stores.remote import RemoteStore
 from kvorum.ops.backup.stores.sftp import SftpStore
 from kvorum.ops.backup.stores.store import DirectoryStore, Store, place_of
-from kvorum.ops.errors import ProgressCallback, RefusedError
+from kvorum.ops.operation.errors import ProgressCallback, RefusedError
 from kvorum.runtime.clock import monotonic_s
 from kvorum.storage.dirlock import FileLock
 

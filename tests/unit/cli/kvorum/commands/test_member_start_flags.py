@@ -3,8 +3,8 @@
 import pytest
 
 from kvorum.cli.kvorum.commands.member.start_flags import check_start_flags
-from kvorum.ops.checks import Checks
-from kvorum.ops.errors import RefusedError
+from kvorum.ops.operation.checks import Checks
+from kvorum.ops.operation.errors import RefusedError
 from kvorum.proto.versions import Version
 
 KVORUM = "--emulated-version=3.5"

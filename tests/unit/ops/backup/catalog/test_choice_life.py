@@ -14,7 +14,7 @@ from kvorum.ops.backup.catalog.choice import highest_revision
 from kvorum.ops.backup.catalog.layout import Backup, read_catalog
 from kvorum.ops.backup.catalog.lineage import group_lineages, stored_row, witness_of
 from kvorum.ops.backup.stores.errors import StoreError
-from kvorum.ops.errors import OperationError
+from kvorum.ops.operation.errors import OperationError
 from kvorum.ops.recovery.point_in_time import RestoreTarget, find_backups
 from tests.support.seeds import seeds
 from tests.unit.ops.backup.catalog.store_life import UNCERTAINTY_MAX, Cluster, StoreWriter

@@ -9,7 +9,7 @@ from kvorum.ops.backup.catalog.layout import EPOCH, read_catalog, read_summaries
 from kvorum.ops.backup.catalog.listing import catalog_document
 from kvorum.ops.backup.full.retention import Retention, remove_expired
 from kvorum.ops.backup.stores.store import DirectoryStore
-from kvorum.ops.errors import OperationError
+from kvorum.ops.operation.errors import OperationError
 from kvorum.ops.recovery.point_in_time import RestoreTarget, choose_backups, find_backups
 from tests.support.ops.backup.large_store import BEGIN_MS, fill_store
 

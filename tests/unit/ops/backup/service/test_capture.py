@@ -6,7 +6,7 @@ from types import SimpleNamespace
 import pytest
 
 from kvorum.ops.backup.service.capture import SILENCE_S_MAX, Capture
-from kvorum.ops.errors import OperationError
+from kvorum.ops.operation.errors import OperationError
 
 
 async def test_response_that_is_still_arriving_is_no_silence(monkeypatch):

@@ -10,7 +10,7 @@ from kvorum.ops.backup.stores.errors import StoreError
 from kvorum.ops.backup.stores.lock import StoreLock
 from kvorum.ops.backup.stores.remote import RemoteStore
 from kvorum.ops.backup.stores.store import DirectoryStore, Store
-from kvorum.ops.errors import RefusedError
+from kvorum.ops.operation.errors import RefusedError
 from kvorum.storage.dirlock import FileLock
 
 

@@ -17,7 +17,6 @@ from kvorum.cli.kvorum.runner import Operation, connection_flags, run_operation,
 from kvorum.cli.shared.cobra import Context, flag
 from kvorum.cli.shared.pflag import STRING
 from kvorum.ops.backup.catalog.layout import format_time
-from kvorum.ops.checks import CHECKSUM_CHECK
 from kvorum.ops.keys.deletions import (
     BUSY,
     Deletion,
@@ -32,7 +31,8 @@ from kvorum.ops.keys.kubernetes_roots import learn_roots
 from kvorum.ops.keys.names import common_prefix, format_key
 from kvorum.ops.keys.pager import is_in_range
 from kvorum.ops.keys.rollback import USE_STORE, explaining_revisions
-from kvorum.ops.output import pluralize
+from kvorum.ops.operation.checks import CHECKSUM_CHECK
+from kvorum.ops.operation.output import pluralize
 
 
 @KEYS.command(

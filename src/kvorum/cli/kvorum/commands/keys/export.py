@@ -20,12 +20,12 @@ from kvorum.cli.shared.interrupts import interrupt_event
 from kvorum.cli.shared.pflag import STRING
 from kvorum.cli.shared.stdio import escape, stdin, write
 from kvorum.errors import CompactedError, ConfigError
-from kvorum.ops.errors import OperationError
 from kvorum.ops.keys.batches import Skip
 from kvorum.ops.keys.export_file import FILE_BYTES_MAX, format_entry, parse_export
 from kvorum.ops.keys.import_keys import import_keys
 from kvorum.ops.keys.reader import read
-from kvorum.ops.output import pluralize
+from kvorum.ops.operation.errors import OperationError
+from kvorum.ops.operation.output import pluralize
 
 WRITE_BYTES = 1 << 16
 _LIMIT = f"{FILE_BYTES_MAX >> 20} MiB"

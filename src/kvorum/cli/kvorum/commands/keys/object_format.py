@@ -13,7 +13,6 @@ from kvorum.cli.shared.stdio import escape
 from kvorum.errors import ConfigError
 from kvorum.ops.backup.catalog.layout import format_time
 from kvorum.ops.deploy.pods import as_yaml
-from kvorum.ops.errors import OperationError
 from kvorum.ops.formats.exact_json import write_json
 from kvorum.ops.keys.history import KeyHistory
 from kvorum.ops.keys.kubernetes import (
@@ -29,6 +28,7 @@ from kvorum.ops.keys.kubernetes import (
 )
 from kvorum.ops.keys.names import format_key
 from kvorum.ops.keys.reader import Difference
+from kvorum.ops.operation.errors import OperationError
 from kvorum.proto.kv_pb2 import KeyValue
 
 VALUE_CHARS: Final = 200

@@ -11,9 +11,7 @@ from kvorum.cli.kvorum.runner import Operation, skip_check_flag
 from kvorum.cli.shared.cobra import flag
 from kvorum.cli.shared.pflag import BOOL
 from kvorum.errors import PermissionDeniedError
-from kvorum.ops.checks import CHECKSUM_CHECK
 from kvorum.ops.deploy.pods import as_yaml
-from kvorum.ops.errors import RefusedError
 from kvorum.ops.keys.batches import OPS_MAX, Batch, Planned, Skip, Writer
 from kvorum.ops.keys.history_reader import History
 from kvorum.ops.keys.kubernetes import is_object, is_same_object, known_roots, split_key
@@ -32,6 +30,8 @@ from kvorum.ops.keys.reader import Difference
 from kvorum.ops.keys.rollback import Plan, apply_plan, detach_denied_leases, require_range_guards
 from kvorum.ops.keys.sealed import SealedKeys
 from kvorum.ops.keys.undelete import Selection
+from kvorum.ops.operation.checks import CHECKSUM_CHECK
+from kvorum.ops.operation.errors import RefusedError
 from kvorum.proto.kv_pb2 import KeyValue
 from kvorum.proto.ranges import prefix_range
 

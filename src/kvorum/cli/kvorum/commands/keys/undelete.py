@@ -33,7 +33,6 @@ from kvorum.cli.shared.pflag import BOOL, INT64, STRING
 from kvorum.errors import ConfigError
 from kvorum.golang.quote import quote, to_bytes
 from kvorum.ops.backup.catalog.layout import format_time
-from kvorum.ops.errors import RefusedError
 from kvorum.ops.keys.batches import Skip
 from kvorum.ops.keys.deletions import format_revisions
 from kvorum.ops.keys.history_reader import History, in_thread
@@ -53,7 +52,8 @@ from kvorum.ops.keys.reader import FIRST_REVISION, oldest_revision
 from kvorum.ops.keys.rollback import USE_STORE, explaining_revisions
 from kvorum.ops.keys.sealed import SealedFile, SealedKeys
 from kvorum.ops.keys.undelete import Selection, find_deleted, plan_undelete
-from kvorum.ops.output import pluralize
+from kvorum.ops.operation.errors import RefusedError
+from kvorum.ops.operation.output import pluralize
 
 ETCD_PREFIX = "/registry"
 

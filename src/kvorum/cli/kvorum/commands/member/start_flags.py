@@ -9,9 +9,9 @@ from kvorum.config.assemble import assemble
 from kvorum.config.flags import FLAGS
 from kvorum.config.protection import UnprotectedError
 from kvorum.errors import ConfigError
-from kvorum.ops.checks import Checks
-from kvorum.ops.errors import RefusedError
 from kvorum.ops.members.access import CHECK
+from kvorum.ops.operation.checks import Checks
+from kvorum.ops.operation.errors import RefusedError
 from kvorum.proto.flag_versions import lacks_flag
 from kvorum.proto.versions import Version
 

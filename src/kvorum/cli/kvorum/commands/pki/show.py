@@ -15,7 +15,7 @@ from kvorum.cli.shared.cobra import Context, flag
 from kvorum.cli.shared.exits import CommandError, Exit, bad_args
 from kvorum.cli.shared.pflag import INT64, PATH
 from kvorum.logs.logger import NO_LOG
-from kvorum.ops.output import pluralize
+from kvorum.ops.operation.output import pluralize
 from kvorum.tls.alerts import RejectedError
 from kvorum.tls.blocking import check_handshake
 from kvorum.tls.contexts import TlsClient, load_trust

@@ -4,7 +4,7 @@ import asyncio
 from collections.abc import Awaitable, Callable, Coroutine
 from typing import Any, Final
 
-from kvorum.ops.errors import OperationError, ProgressCallback
+from kvorum.ops.operation.errors import OperationError, ProgressCallback
 from kvorum.runtime.clock import monotonic_s
 
 POLL_INTERVAL_S: Final = 0.25

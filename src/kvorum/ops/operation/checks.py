@@ -3,7 +3,7 @@
 from collections.abc import Set
 from dataclasses import dataclass, field
 
-from kvorum.ops.errors import ProgressCallback, RefusedError
+from kvorum.ops.operation.errors import ProgressCallback, RefusedError
 
 CHECKSUM_CHECK = "checksum"
 

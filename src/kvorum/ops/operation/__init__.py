@@ -1,0 +1,1 @@
+"""What every operation has: errors, safety checks, waits, and counts in its messages."""
