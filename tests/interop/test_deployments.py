@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from kvorum.ops.command_line import is_kvorum
+from kvorum.ops.node.command_line import is_kvorum
 from kvorum.ops.upgrade.process_lookup import Process
 from tests.support.cluster import start_cluster
 from tests.support.network.namespace import why_not

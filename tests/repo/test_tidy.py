@@ -209,7 +209,7 @@ def test_only_probes_take_an_unreachable_path_for_a_missing_one() -> None:
         "cli/kvorum/node.py",
         "logs/rotation.py",
         "ops/members/inherit.py",
-        "ops/static_pod.py",
+        "ops/node/static_pod.py",
         "ops/upgrade/process_lookup.py",
         "ops/upgrade/replace_binary.py",
         "ops/upgrade/restart_safety.py",

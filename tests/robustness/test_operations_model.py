@@ -15,7 +15,7 @@ from urllib.request import urlopen
 
 import pytest
 
-from kvorum.ops.command_line import is_kvorum
+from kvorum.ops.node.command_line import is_kvorum
 from kvorum.ops.operation.checks import Checks
 from kvorum.ops.operation.errors import RefusedError
 from kvorum.ops.recovery.sources import DataDirSource

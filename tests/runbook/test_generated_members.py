@@ -15,9 +15,9 @@ from urllib.parse import urlsplit
 import pytest
 import yaml
 
-from kvorum.ops.command_line import flags_of
 from kvorum.ops.deploy.pods import KUBEADM_PKI
 from kvorum.ops.local.cluster import LocalCluster
+from kvorum.ops.node.command_line import flags_of
 from kvorum.tls.authority import Usage
 from tests.support.background import RUN_S, background_runs
 from tests.support.certificates import Certificates, Pair

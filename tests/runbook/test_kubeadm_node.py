@@ -11,7 +11,7 @@ from typing import Any
 import pytest
 import yaml
 
-from kvorum.ops.command_line import flags_of
+from kvorum.ops.node.command_line import flags_of
 from tests.support.cluster import Cluster
 from tests.support.commands import output_of
 from tests.support.crictl import Crictl, image

@@ -11,7 +11,7 @@ import pytest
 import yaml
 
 from kvorum.auth.options import METHODS
-from kvorum.ops.command_line import flags_of, is_kvorum
+from kvorum.ops.node.command_line import flags_of, is_kvorum
 from kvorum.ops.upgrade.pod_watch import KUBEADM_WAIT_S
 from kvorum.ops.upgrade.process_lookup import find_process
 from kvorum.tls.blocks import Block

@@ -14,7 +14,7 @@ from tests.support.programs import run_program
 KVORUM = (sys.executable, "-m", "kvorum.cli.kvorum")
 _WITH_MANIFEST = """
 import runpy, sys
-from kvorum.ops import static_pod
+from kvorum.ops.node import static_pod
 static_pod.MANIFEST = sys.argv.pop(1)
 runpy.run_module("kvorum.cli.kvorum", run_name="__main__")
 """

@@ -14,7 +14,7 @@ from kvorum.client import TlsOptions, parse_endpoint
 from kvorum.client.calls.endpoint import MemberUrl
 from kvorum.client.calls.http import SecureConnection, http_connection
 from kvorum.network.dialing import dial_blocking
-from kvorum.ops.command_line import command_line_of
+from kvorum.ops.node.command_line import command_line_of
 from kvorum.runtime.clock import unix_ms
 from kvorum.tls.der import Cert
 

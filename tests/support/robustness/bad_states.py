@@ -9,7 +9,7 @@ from contextlib import ExitStack, contextmanager, suppress
 import grpc
 import yaml
 
-from kvorum.ops.command_line import flags_of
+from kvorum.ops.node.command_line import flags_of
 from kvorum.ops.upgrade.process_lookup import find_process
 from kvorum.proto.rpc_pb2 import MemberListRequest, PutRequest, RangeRequest
 from tests.support.calls import Calls

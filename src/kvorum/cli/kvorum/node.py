@@ -14,9 +14,9 @@ from kvorum.cli.shared.exits import CommandError
 from kvorum.cli.shared.settings import variable_of
 from kvorum.client import ConnectDeadlineError
 from kvorum.errors import ConfigError
-from kvorum.ops import static_pod
 from kvorum.ops.doctor.node import check_copies, check_image_and_data
 from kvorum.ops.formats.documents import read_manifest
+from kvorum.ops.node import static_pod
 from kvorum.ops.printed_commands import PrintedCommands
 
 

@@ -7,10 +7,10 @@ from dataclasses import dataclass
 lazy import yaml
 
 from kvorum.errors import ConfigError
-from kvorum.ops.command_line import flags_of
 from kvorum.ops.deploy.paths import flag_paths, has_remote_store
 from kvorum.ops.formats.exact_json import Number
 from kvorum.ops.formats.invisible import INVISIBLE, visible
+from kvorum.ops.node.command_line import flags_of
 
 KUBEADM_PKI = "/etc/kubernetes/pki/etcd"
 NAMESPACE = "kube-system"

@@ -10,10 +10,10 @@ from urllib.parse import urlsplit
 
 from kvorum.cluster.urls import join_host_port
 from kvorum.ops.cluster_status import MemberView
-from kvorum.ops.command_line import flags_of, is_kvorum
 from kvorum.ops.deploy.member import PEER_RULES, listen_urls
 from kvorum.ops.members.access import RESTRICTIONS
 from kvorum.ops.members.plan import NewMember
+from kvorum.ops.node.command_line import flags_of, is_kvorum
 
 SHARED_FLAGS: Final[Sequence[str]] = (
     "auth-token",

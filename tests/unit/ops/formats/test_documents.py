@@ -8,8 +8,8 @@ import yaml
 
 from kvorum.errors import ConfigError
 from kvorum.ops.formats.documents import parse_object
+from kvorum.ops.node.static_pod import StaticPod, find_copies
 from kvorum.ops.operation.errors import OperationError
-from kvorum.ops.static_pod import StaticPod, find_copies
 from kvorum.ops.upgrade.kubeadm import Kubeadm
 from kvorum.ops.upgrade.replace_binary import TargetBinary, prepare
 from kvorum.ops.upgrade.settings import settings_of

@@ -20,7 +20,6 @@ from kvorum.cli.shared.pflag import BOOL, PATH, STRING
 from kvorum.cli.shared.stdio import write_error
 from kvorum.cluster.urls import check_urls
 from kvorum.errors import ConfigError
-from kvorum.ops.command_line import flags_of
 from kvorum.ops.deploy.containerfile import (
     archive_containerfile_text,
     containerfile_text,
@@ -33,6 +32,7 @@ from kvorum.ops.deploy.image_names import (
 )
 from kvorum.ops.deploy.member import MemberSpec, default_client_url, members_only, tls_flags
 from kvorum.ops.deploy.systemd import BIN, USER
+from kvorum.ops.node.command_line import flags_of
 from kvorum.proto.versions import DEFAULT_SERVER_VERSION, EMULATED_MINORS, Version, server_version
 lazy from kvorum.cli.etcd.flags import Exit, parse_command_line
 lazy from kvorum.config.assemble import assemble

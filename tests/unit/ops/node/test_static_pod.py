@@ -7,7 +7,7 @@ import lmdb
 import pytest
 
 from kvorum.ops.doctor.node import check_image_and_data
-from kvorum.ops.static_pod import StaticPod, find_copies
+from kvorum.ops.node.static_pod import StaticPod, find_copies
 from kvorum.ops.upgrade.kubeadm import Configuration
 
 

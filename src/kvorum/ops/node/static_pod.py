@@ -11,8 +11,8 @@ from pathlib import Path, PurePosixPath
 from typing import Any, Final
 
 from kvorum.errors import ConfigError
-from kvorum.ops.command_line import flags_of
 from kvorum.ops.formats.documents import parse_object, read_manifest
+from kvorum.ops.node.command_line import flags_of
 
 MANIFEST: Final = "/etc/kubernetes/manifests/etcd.yaml"
 _CLIENT_CERTIFICATES: Final = ("healthcheck-client", "../apiserver-etcd-client")
