@@ -15,8 +15,8 @@ from kvorum import Etcd
 from kvorum.client import Client
 from kvorum.console.observer import PAUSE_S
 from kvorum.errors import NoSpaceError
-from kvorum.ops import cluster_status
 from kvorum.ops.keys.replay_cost import BYTES_MAX
+from kvorum.ops.status import cluster_status
 from tests.console.conftest import Site
 from tests.support.cluster import start_cluster, start_member
 from tests.support.console.running import start_console

@@ -23,7 +23,7 @@ from kvorum.ops.backup.stores.store import open_store
 from kvorum.ops.keys.busy import find_busiest
 from kvorum.ops.keys.sizes import Usage
 from kvorum.ops.keys.usage_tree import LARGEST_MAX
-from kvorum.ops.member_reads import read_revision
+from kvorum.ops.status.member_reads import read_revision
 from kvorum.proto.auth_pb2 import Permission
 from kvorum.proto.ranges import prefix_range
 from kvorum.proto.rpc_pb2 import NOSPACE, AlarmRequest

@@ -3,8 +3,8 @@
 from dataclasses import replace
 
 from kvorum.console.mismatches import Mismatches
-from kvorum.ops.cluster_status import ClusterView, MemberView
 from kvorum.ops.doctor.findings import Check, Finding, Severity
+from kvorum.ops.status.cluster_status import ClusterView, MemberView
 from kvorum.ops.verify.comparison import Comparison
 from kvorum.ops.verify.verdict import SAME, Verdict
 from kvorum.proto.rpc_pb2 import StatusResponse

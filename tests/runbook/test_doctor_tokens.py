@@ -6,10 +6,10 @@ import pytest
 
 from kvorum.client import Client
 from kvorum.client.calls.methods import AUTHENTICATE
-from kvorum.ops.cluster_status import ClusterView, MemberView, fetch_cluster_status
 from kvorum.ops.doctor import evidence, tokens
 from kvorum.ops.doctor.checks import run_checks
 from kvorum.ops.doctor.findings import Severity
+from kvorum.ops.status.cluster_status import ClusterView, MemberView, fetch_cluster_status
 from kvorum.proto.rpc_pb2 import AuthenticateResponse, StatusResponse
 from tests.support.client.fakes import client_of
 from tests.support.client.guarded_member import GuardedMember

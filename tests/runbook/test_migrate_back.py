@@ -2,7 +2,7 @@
 
 import pytest
 
-from kvorum.ops.http_probes import HttpProbe, probe_member
+from kvorum.ops.status.http_probes import HttpProbe, probe_member
 from kvorum.ops.upgrade.migration import check_way_back
 from kvorum.ops.upgrade.target import Target
 from kvorum.proto.versions import Version

@@ -6,11 +6,11 @@ from functools import partial
 import pytest
 
 from kvorum.client import Client
-from kvorum.ops.invocation import Invocation
 from kvorum.ops.operation.checks import Checks
 from kvorum.ops.pod.password import FILE_VARIABLE, read_password
 from kvorum.ops.pod.quorum import QuorumFinder
 from kvorum.ops.pod.release import Release
+from kvorum.ops.status.invocation import Invocation
 from tests.support.backups import DEADLINE_S, backup_service, backups_of, newest_of
 from tests.support.servers import start_server
 from tests.support.waiting import async_wait_until

@@ -17,12 +17,12 @@ import pytest
 
 from kvorum.client import Client
 from kvorum.ops import rolling
-from kvorum.ops.cluster_status import ClusterView, fetch_cluster_status
-from kvorum.ops.invocation import Invocation
 from kvorum.ops.journal import Journal, open_journal
 from kvorum.ops.node.command_line import is_kvorum
 from kvorum.ops.operation.checks import Checks
 from kvorum.ops.operation.errors import OperationError
+from kvorum.ops.status.cluster_status import ClusterView, fetch_cluster_status
+from kvorum.ops.status.invocation import Invocation
 from kvorum.ops.upgrade import turn
 from kvorum.ops.verify.baseline import ClusterBaseline, take_baseline
 from kvorum.ops.verify.comparison import compare_members

@@ -4,8 +4,8 @@ from collections.abc import Sequence
 from dataclasses import dataclass, replace
 
 from kvorum.ops.backup.catalog.layout import format_time
-from kvorum.ops.cluster_status import ClusterView
 from kvorum.ops.doctor.findings import CLUSTER, Check, Finding, Severity
+from kvorum.ops.status.cluster_status import ClusterView
 from kvorum.ops.verify.comparison import Comparison
 from kvorum.runtime.clock import unix_ms
 

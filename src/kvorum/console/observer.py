@@ -10,7 +10,8 @@ from dataclasses import dataclass, field
 
 from kvorum.client import Client, TlsOptions
 from kvorum.errors import KvorumError
-from kvorum.ops.cluster_status import (
+from kvorum.ops.doctor.activity import Activity
+from kvorum.ops.status.cluster_status import (
     REFUSED_S,
     ClusterView,
     ConnectionRefusal,
@@ -18,9 +19,8 @@ from kvorum.ops.cluster_status import (
     fetch_cluster_status,
     fetch_status,
 )
-from kvorum.ops.doctor.activity import Activity
-from kvorum.ops.http_probes import HttpProbe, probe_member
-from kvorum.ops.implementation import KVORUM, STOCK, implementation_of
+from kvorum.ops.status.http_probes import HttpProbe, probe_member
+from kvorum.ops.status.implementation import KVORUM, STOCK, implementation_of
 from kvorum.runtime.clock import since_boot_s, unix_ms
 
 PAUSE_S = 1.5

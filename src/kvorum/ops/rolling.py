@@ -19,14 +19,14 @@ from functools import partial
 from typing import Final
 
 from kvorum.errors import WireError
-from kvorum.ops.cluster_status import ClusterView, MemberView, fetch_cluster_status
-from kvorum.ops.connection_errors import reason_of
-from kvorum.ops.invocation import Invocation
 from kvorum.ops.journal import Journal, open_journal
-from kvorum.ops.member_reads import read_revision
 from kvorum.ops.operation.checks import Checks
 from kvorum.ops.operation.errors import NotCheckedError, OperationError, RefusedError
 from kvorum.ops.operation.polling import WaitTimeoutError, poll_until, race
+from kvorum.ops.status.cluster_status import ClusterView, MemberView, fetch_cluster_status
+from kvorum.ops.status.connection_errors import reason_of
+from kvorum.ops.status.invocation import Invocation
+from kvorum.ops.status.member_reads import read_revision
 from kvorum.ops.verify.baseline import (
     HASH_S_MAX,
     UNEXPLAINED,

@@ -23,9 +23,9 @@ from kvorum.errors import (
     UserNotFoundError,
     WireError,
 )
-from kvorum.ops.cluster_status import ClusterView, MemberView
-from kvorum.ops.http_probes import HttpProbe
-from kvorum.ops.implementation import STOCK, implementation_of
+from kvorum.ops.status.cluster_status import ClusterView, MemberView
+from kvorum.ops.status.http_probes import HttpProbe
+from kvorum.ops.status.implementation import STOCK, implementation_of
 from kvorum.ops.verify.inventory import READ_S_MAX, has_auth_status
 from kvorum.proto.rpc_pb2 import AuthenticateRequest
 from kvorum.proto.versions import Version, parse_version

@@ -17,9 +17,9 @@ from kvorum.client import Client
 from kvorum.errors import CompactedError, LeaseNotFoundError, WireError
 from kvorum.facade import AsyncEtcd, Etcd, Settings
 from kvorum.facade.loop import run
-from kvorum.ops.http_probes import fetch
 from kvorum.ops.local.cluster import READY_S_MAX, STATUS_S_MAX, LocalCluster
 from kvorum.ops.local.member import HOST, KVORUM, POLL_S, LocalClusterError, Starting, wait_ready
+from kvorum.ops.status.http_probes import fetch
 from kvorum.proto.ranges import prefix_range
 from kvorum.testing.network import PeerNetwork
 

@@ -4,7 +4,7 @@ from itertools import pairwise
 from random import Random
 
 from kvorum.ops.doctor.activity import INTERVAL_S_MAX, REQUESTS, WINDOW_S, Activity
-from kvorum.ops.http_probes import HttpProbe
+from kvorum.ops.status.http_probes import HttpProbe
 from tests.support.seeds import seeds
 
 

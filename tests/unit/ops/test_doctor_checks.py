@@ -6,12 +6,12 @@ from random import Random
 
 import pytest
 
-from kvorum.ops.cluster_status import ClusterView, MemberView
 from kvorum.ops.doctor.checks import run_checks
 from kvorum.ops.doctor.event_loop import CPU, STALLS, judge_event_loop
 from kvorum.ops.doctor.evidence import Evidence
 from kvorum.ops.doctor.findings import Check, Severity, overall_verdict
-from kvorum.ops.http_probes import HttpProbe, parse_metrics, quantile_s
+from kvorum.ops.status.cluster_status import ClusterView, MemberView
+from kvorum.ops.status.http_probes import HttpProbe, parse_metrics, quantile_s
 from kvorum.ops.verify.comparison import Comparison
 from kvorum.ops.verify.verdict import SAME, Verdict
 from kvorum.proto.rpc_pb2 import AlarmMember, ResponseHeader, StatusResponse

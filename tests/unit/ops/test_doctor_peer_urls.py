@@ -2,11 +2,11 @@
 
 import pytest
 
-from kvorum.ops.cluster_status import MemberView
 from kvorum.ops.doctor import peer_urls
 from kvorum.ops.doctor.findings import Severity
 from kvorum.ops.doctor.peer_urls import PeerSettings, judge
-from kvorum.ops.http_probes import presented_certificate
+from kvorum.ops.status.cluster_status import MemberView
+from kvorum.ops.status.http_probes import presented_certificate
 
 OK, NOTE, _, WARNING, PROBLEM = Severity
 OLD, NEW, ANY = (f"http://{host}:2380" for host in ("10.0.0.1", "10.0.0.2", "0.0.0.0"))

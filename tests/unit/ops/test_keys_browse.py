@@ -14,12 +14,12 @@ import pytest
 
 from kvorum.console.diffs import side_by_side
 from kvorum.ops.doctor.activity import REQUESTS, WAL_FSYNC, Activity
-from kvorum.ops.http_probes import HttpProbe
 from kvorum.ops.keys import browse, pager, reader, throttle
 from kvorum.ops.keys.browse import Browser, Child, intersect, prefix_below
 from kvorum.ops.keys.names import format_key, parse_key
 from kvorum.ops.keys.pager import Range, is_in_range
 from kvorum.ops.keys.reader import read
+from kvorum.ops.status.http_probes import HttpProbe
 from kvorum.proto.kv_pb2 import KeyValue
 from kvorum.proto.ranges import EVERYTHING_AFTER, prefix_range
 from kvorum.proto.rpc_pb2 import RangeResponse

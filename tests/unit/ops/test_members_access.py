@@ -2,12 +2,12 @@
 
 import pytest
 
-from kvorum.ops.cluster_status import MemberView
 from kvorum.ops.members.access import CLIENT, PEER, Access, probe_access
 from kvorum.ops.members.inherit import inherit_tls
 from kvorum.ops.members.plan import NewMember
 from kvorum.ops.operation.checks import Checks
 from kvorum.ops.operation.errors import RefusedError
+from kvorum.ops.status.cluster_status import MemberView
 from tests.support.servers import free_port
 
 GUARDED = ["--advertise-client-urls=https://10.0.0.4:2379", "--trusted-ca-file=/ca.crt"]

@@ -8,7 +8,6 @@ from types import SimpleNamespace
 import pytest
 
 from kvorum.errors import Code, ConfigError, StatusError
-from kvorum.ops.cluster_status import ClusterView, MemberView
 from kvorum.ops.members import execute
 from kvorum.ops.members.execute import PlanExecutor, check_outcome
 from kvorum.ops.members.plan import (
@@ -22,6 +21,7 @@ from kvorum.ops.members.plan import (
     plan_scale,
 )
 from kvorum.ops.operation.errors import OperationError, RefusedError
+from kvorum.ops.status.cluster_status import ClusterView, MemberView
 from kvorum.proto.rpc_pb2 import StatusResponse
 from tests.support.cases import for_each
 from tests.support.seeds import seeds

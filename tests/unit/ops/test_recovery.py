@@ -21,12 +21,12 @@ from kvorum.datadir.inputs import open_input
 from kvorum.datadir.verify import verify_data_dir
 from kvorum.errors import ConfigError
 from kvorum.mvcc.revision import row_key
-from kvorum.ops.cluster_status import ClusterView, MemberView
 from kvorum.ops.operation.checks import Checks
 from kvorum.ops.operation.errors import OperationError
 from kvorum.ops.recovery.quorum import Recovered, force_new_cluster
 from kvorum.ops.recovery.sources import DataDirSource
 from kvorum.ops.recovery.survivor import Survivor, read_survivors
+from kvorum.ops.status.cluster_status import ClusterView, MemberView
 from kvorum.proto.raft_internal_pb2 import InternalRaftRequest
 from kvorum.proto.raftpb import Entry
 from kvorum.proto.rpc_pb2 import CompactionRequest, DeleteRangeRequest, PutRequest, StatusResponse

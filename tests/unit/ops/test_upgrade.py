@@ -5,8 +5,8 @@ from collections.abc import Sequence
 import pytest
 
 from kvorum.config.deprecated import DEPRECATED
-from kvorum.ops.cluster_status import ClusterView, MemberView
 from kvorum.ops.operation.errors import OperationError
+from kvorum.ops.status.cluster_status import ClusterView, MemberView
 from kvorum.ops.upgrade.preflight import check_upgrade, members_to_upgrade, next_version
 from kvorum.proto.rpc_pb2 import DowngradeInfo
 from kvorum.proto.versions import parse_version

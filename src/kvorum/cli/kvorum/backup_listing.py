@@ -6,8 +6,8 @@ from kvorum.cli.kvorum.table import format_table
 from kvorum.ops.backup.catalog.layout import Catalog, format_time
 from kvorum.ops.backup.catalog.lineage import Lineage, format_ranges, group_lineages
 from kvorum.ops.backup.catalog.listing import choice_document
-from kvorum.ops.implementation import KVORUM
 from kvorum.ops.operation.output import pluralize
+from kvorum.ops.status.implementation import KVORUM
 
 
 def catalog_text(catalog: Catalog) -> str:

@@ -17,7 +17,7 @@ from kvorum.errors import ConfigError
 from kvorum.ops.doctor.node import check_copies, check_image_and_data
 from kvorum.ops.formats.documents import read_manifest
 from kvorum.ops.node import static_pod
-from kvorum.ops.printed_commands import PrintedCommands
+from kvorum.ops.status.printed_commands import PrintedCommands
 
 
 class LocalNode:

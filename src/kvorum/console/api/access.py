@@ -2,9 +2,9 @@
 
 from kvorum.console.api.call import Call, Documents
 from kvorum.errors import WireError
-from kvorum.ops.connection_errors import is_denied
 from kvorum.ops.keys.browse import intersect
 from kvorum.ops.keys.pager import Range
+from kvorum.ops.status.connection_errors import is_denied
 from kvorum.proto.auth_pb2 import Permission
 from kvorum.proto.ranges import prefix_range
 

@@ -21,9 +21,9 @@ from kvorum.ops.backup.catalog.position import read_position
 from kvorum.ops.backup.catalog.recent import read_recent
 from kvorum.ops.backup.stores.fanout import to_daemon_thread
 from kvorum.ops.backup.stores.store import Store
-from kvorum.ops.cluster_status import member_client
-from kvorum.ops.connection_errors import reason_of
 from kvorum.ops.recovery.point_in_time import RestoreTarget, find_backups
+from kvorum.ops.status.cluster_status import member_client
+from kvorum.ops.status.connection_errors import reason_of
 from kvorum.runtime.clock import unix_ms
 
 BACKUPS_MAX = 500

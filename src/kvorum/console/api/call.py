@@ -21,7 +21,7 @@ from kvorum.ops.keys.browse import REVISION_MAX, Browser, intersect, readable_ra
 from kvorum.ops.keys.measurement import Measurement, Measurements
 from kvorum.ops.keys.names import parse_key
 from kvorum.ops.keys.pager import Range
-from kvorum.ops.printed_commands import PrintedCommands
+from kvorum.ops.status.printed_commands import PrintedCommands
 from kvorum.proto.kv_pb2 import KeyValue
 from kvorum.proto.ranges import from_key_range, prefix_range
 

@@ -14,7 +14,6 @@ from kvorum.console.api.key import fetch
 from kvorum.console.cluster_id import OtherClusterError, shown_cluster
 from kvorum.console.witness import Witness, require_witness, take_witness
 from kvorum.errors import CompactedError, FutureRevisionError, NoSpaceError, PermissionDeniedError
-from kvorum.ops.cluster_status import fetch_cluster_status
 from kvorum.ops.keys.edit import (
     delete_unless_changed,
     digest_of,
@@ -24,6 +23,7 @@ from kvorum.ops.keys.edit import (
 )
 from kvorum.ops.keys.names import format_key
 from kvorum.ops.operation.errors import RefusedError
+from kvorum.ops.status.cluster_status import fetch_cluster_status
 from kvorum.proto.kv_pb2 import KeyValue
 
 

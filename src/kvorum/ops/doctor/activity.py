@@ -5,7 +5,7 @@ from collections import deque
 from collections.abc import Mapping
 from dataclasses import dataclass
 
-from kvorum.ops.http_probes import HttpProbe, quantile_s
+from kvorum.ops.status.http_probes import HttpProbe, quantile_s
 
 SAMPLES_MAX = 300
 WINDOW_S = 300.0

@@ -8,14 +8,14 @@ from pathlib import Path
 from kvorum.client import TlsOptions
 from kvorum.golang.quote import quote
 from kvorum.golang.text import format_size
-from kvorum.ops.cluster_status import MemberView
 from kvorum.ops.doctor.evidence import Evidence
 from kvorum.ops.doctor.findings import CLUSTER, Check, Finding, Findings, Severity, worst_first
 from kvorum.ops.doctor.health import HEALTH_CHECKS
 from kvorum.ops.doctor.tokens import check_tokens
-from kvorum.ops.http_probes import HttpProbe, days_until, quantile_s
 from kvorum.ops.operation.output import pluralize
-from kvorum.ops.quota import reported_quota, sizes_of
+from kvorum.ops.status.cluster_status import MemberView
+from kvorum.ops.status.http_probes import HttpProbe, days_until, quantile_s
+from kvorum.ops.status.quota import reported_quota, sizes_of
 from kvorum.ops.upgrade.preflight import check_upgrade, next_version
 from kvorum.proto.rpc_pb2 import StatusResponse
 from kvorum.rules.defrag import HOURS_WARNED, USAGE_WARNED, Sizes

@@ -6,7 +6,7 @@ from time import monotonic
 from typing import Final
 
 from kvorum.ops.doctor.findings import Check, Finding, Severity
-from kvorum.ops.http_probes import parse_metrics
+from kvorum.ops.status.http_probes import parse_metrics
 
 CPU: Final = "process_cpu_seconds_total"
 STALLS: Final = "kvorum_event_loop_stall_seconds_sum"

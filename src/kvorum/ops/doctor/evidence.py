@@ -10,7 +10,6 @@ from time import monotonic
 
 from kvorum.client import Client, TlsOptions, describe
 from kvorum.errors import KvorumError, WireError
-from kvorum.ops.cluster_status import ClusterView, MemberView, fetch_cluster_status
 from kvorum.ops.doctor.event_loop import check_event_loop
 from kvorum.ops.doctor.findings import Finding
 from kvorum.ops.doctor.member_tls import check_member_tls
@@ -18,10 +17,11 @@ from kvorum.ops.doctor.peer_access import check_peer_access
 from kvorum.ops.doctor.peer_urls import check_peer_urls
 from kvorum.ops.doctor.repairs import find_stopped_for_repair
 from kvorum.ops.doctor.tokens import probe_token
-from kvorum.ops.http_probes import HttpProbe, fetch, presented_certificate, probe_member
 from kvorum.ops.keys.busy import Busiest, find_busiest
-from kvorum.ops.member_reads import read_revision
 from kvorum.ops.operation.errors import RefusedError
+from kvorum.ops.status.cluster_status import ClusterView, MemberView, fetch_cluster_status
+from kvorum.ops.status.http_probes import HttpProbe, fetch, presented_certificate, probe_member
+from kvorum.ops.status.member_reads import read_revision
 from kvorum.ops.unpatched_members import Unpatched, exposed, find_leaking, find_unpatched
 from kvorum.ops.upgrade.process_lookup import find_process
 from kvorum.ops.upgrade.settings import Setting, forcing_setting, settings_of

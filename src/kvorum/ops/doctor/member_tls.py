@@ -8,9 +8,9 @@ import re
 from collections.abc import Mapping
 from typing import Final
 
-from kvorum.ops.cluster_status import MemberView
 from kvorum.ops.doctor.findings import Check, Finding, Findings, Severity
-from kvorum.ops.http_probes import HttpProbe
+from kvorum.ops.status.cluster_status import MemberView
+from kvorum.ops.status.http_probes import HttpProbe
 from kvorum.ops.upgrade.settings import CONFIG_FILE, Setting, is_enabled
 from kvorum.tls.der import Cert
 from kvorum.tls.names import PeerIdentity

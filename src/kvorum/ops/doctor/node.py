@@ -5,12 +5,12 @@ from pathlib import Path
 
 from kvorum.client import Client
 from kvorum.errors import WireError
-from kvorum.ops.cluster_status import ClusterView
 from kvorum.ops.deploy.image_names import KUBEADM_RULE, kubeadm_keys, version_in
 from kvorum.ops.doctor.findings import Check, Finding, Findings, Severity
-from kvorum.ops.implementation import KVORUM
 from kvorum.ops.node.static_pod import StaticPod, find_copies
 from kvorum.ops.operation.errors import OperationError
+from kvorum.ops.status.cluster_status import ClusterView
+from kvorum.ops.status.implementation import KVORUM
 from kvorum.ops.upgrade import runtime
 from kvorum.ops.upgrade.image import is_kvorum_image
 from kvorum.ops.upgrade.kubeadm import CONFIG_MAP, Kubeadm, edit_by_hand

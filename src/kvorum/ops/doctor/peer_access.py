@@ -5,10 +5,10 @@ from collections.abc import Mapping
 from datetime import datetime
 
 from kvorum.client import TlsOptions
-from kvorum.ops.cluster_status import ClusterView, MemberView
 from kvorum.ops.deploy.member import MEMBER_HOST, MEMBERS_ONLY
 from kvorum.ops.doctor.findings import Check, Finding, Severity
-from kvorum.ops.http_probes import fetch
+from kvorum.ops.status.cluster_status import ClusterView, MemberView
+from kvorum.ops.status.http_probes import fetch
 from kvorum.tls.pem import read_chain
 
 

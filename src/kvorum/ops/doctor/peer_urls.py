@@ -18,10 +18,10 @@ from typing import Final
 
 from kvorum.client import TlsOptions, parse_endpoint
 from kvorum.errors import ConfigError
-from kvorum.ops.cluster_status import ClusterView, MemberView
 from kvorum.ops.doctor.findings import Check, Finding, Severity
-from kvorum.ops.http_probes import HttpProbe, fetch, probe_member
 from kvorum.ops.operation.errors import OperationError
+from kvorum.ops.status.cluster_status import ClusterView, MemberView
+from kvorum.ops.status.http_probes import HttpProbe, fetch, probe_member
 from kvorum.ops.upgrade.process_lookup import find_process
 from kvorum.ops.upgrade.settings import CONFIG_FILE, settings_of
 

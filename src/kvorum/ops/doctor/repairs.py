@@ -8,11 +8,11 @@ from datetime import UTC, datetime
 from pathlib import Path
 from typing import Final
 
-from kvorum.ops.cluster_status import ClusterView, MemberView
 from kvorum.ops.doctor.findings import Check, Finding, Findings, Severity
-from kvorum.ops.http_probes import HttpProbe, parse_metrics
 from kvorum.ops.members.plan import replace_command
 from kvorum.ops.recovery.survivor import rescue_command
+from kvorum.ops.status.cluster_status import ClusterView, MemberView
+from kvorum.ops.status.http_probes import HttpProbe, parse_metrics
 from kvorum.runtime.clock import unix_ms
 
 REPAIRING: Final = "kvorum_db_repairing"

@@ -10,10 +10,10 @@ from contextlib import suppress
 from kvorum.client import Client
 from kvorum.client.calls.methods import RANGE
 from kvorum.errors import InvalidAuthTokenError, PermissionDeniedError, WireError
-from kvorum.ops.cluster_status import ClusterView, MemberView, fetch_cluster_status
 from kvorum.ops.doctor.findings import CLUSTER, Check, Finding, Findings, Severity
-from kvorum.ops.member_reads import REQUEST_TIMEOUT_S
 from kvorum.ops.node.command_line import flags_of
+from kvorum.ops.status.cluster_status import ClusterView, MemberView, fetch_cluster_status
+from kvorum.ops.status.member_reads import REQUEST_TIMEOUT_S
 from kvorum.proto.rpc_pb2 import RangeRequest
 
 TOKEN_FIX = "Check that all members have the same --auth-token and keys."

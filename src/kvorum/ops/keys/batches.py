@@ -8,9 +8,9 @@ from typing import Final
 
 from kvorum.client import Client, compare_mod, op_delete, op_put
 from kvorum.errors import CompactedError, LeaseNotFoundError, PermissionDeniedError, WireError
-from kvorum.ops.cluster_status import fetch_cluster_status
 from kvorum.ops.keys.reader import Difference, is_too_large, read_at
 from kvorum.ops.operation.errors import RefusedError
+from kvorum.ops.status.cluster_status import fetch_cluster_status
 from kvorum.proto.kv_pb2 import KeyValue
 from kvorum.proto.rpc_pb2 import Compare, RequestOp, TxnRequest
 from kvorum.proto.versions import Version

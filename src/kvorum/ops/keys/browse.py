@@ -11,11 +11,11 @@ from time import monotonic
 
 from kvorum.client import Client
 from kvorum.errors import FutureRevisionError, PermissionDeniedError
-from kvorum.ops.implementation import STOCK, implementation_of
 from kvorum.ops.keys.pager import Get, Pager, Range, Shape, Turn, end_order, is_in_range
 from kvorum.ops.keys.reader import may_grow_pages
 from kvorum.ops.keys.sizes import key_prefix
 from kvorum.ops.keys.throttle import WINDOW_COST_KEYS, Throttle
+from kvorum.ops.status.implementation import STOCK, implementation_of
 from kvorum.proto.auth_pb2 import Permission
 from kvorum.proto.kv_pb2 import KeyValue
 from kvorum.proto.ranges import EVERYTHING_AFTER, prefix_end

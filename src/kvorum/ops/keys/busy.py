@@ -11,9 +11,9 @@ from dataclasses import dataclass
 
 from kvorum.client import Client
 from kvorum.errors import Code, WireError, status_of
-from kvorum.ops.cluster_status import fetch_cluster_status, member_client
 from kvorum.ops.keys.names import format_key
 from kvorum.ops.operation.errors import RefusedError
+from kvorum.ops.status.cluster_status import fetch_cluster_status, member_client
 from kvorum.proto.insight_pb2 import BusiestResponse, Busy
 from kvorum.proto.ranges import prefix_range
 from kvorum.rules.load import load_of

@@ -19,10 +19,10 @@ from kvorum.errors import (
     TooManyOpsError,
     WireError,
 )
-from kvorum.ops.cluster_status import fetch_cluster_status
-from kvorum.ops.implementation import STOCK, implementation_of
 from kvorum.ops.keys.pager import PAGE_KEYS, Pager, Range, Shape, is_in_range
 from kvorum.ops.operation.errors import OperationError, ProgressCallback, RefusedError
+from kvorum.ops.status.cluster_status import fetch_cluster_status
+from kvorum.ops.status.implementation import STOCK, implementation_of
 from kvorum.proto.kv_pb2 import Event, KeyValue
 from kvorum.proto.ranges import EVERYTHING_AFTER
 from kvorum.proto.rpc_pb2 import RangeRequest, RequestOp

@@ -13,10 +13,10 @@ from typing import Final
 
 from kvorum.client import Client
 from kvorum.errors import WireError
-from kvorum.ops.implementation import STOCK, implementation_of
 from kvorum.ops.keys.pager import PAGE_KEYS, Range
 from kvorum.ops.keys.reader import oldest_revision
 from kvorum.ops.operation.errors import ProgressCallback
+from kvorum.ops.status.implementation import STOCK, implementation_of
 
 REVISIONS_MAX: Final = 10_000
 BYTES_MAX: Final = 16 << 20

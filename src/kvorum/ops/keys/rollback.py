@@ -17,7 +17,6 @@ from kvorum.errors import (
     WireError,
 )
 from kvorum.golang.quote import quote
-from kvorum.ops.cluster_status import fetch_cluster_status
 from kvorum.ops.keys.batches import (
     CHANGES_BYTES_MAX,
     CHANGES_MAX,
@@ -42,6 +41,7 @@ from kvorum.ops.keys.reader import (
     read_versions,
 )
 from kvorum.ops.operation.errors import OperationError, RefusedError
+from kvorum.ops.status.cluster_status import fetch_cluster_status
 from kvorum.proto.kv_pb2 import KeyValue
 from kvorum.proto.rpc_pb2 import Compare, RequestOp, TxnRequest
 from kvorum.proto.versions import Version

@@ -26,7 +26,6 @@ from typing import Self
 from kvorum.client import Client
 from kvorum.errors import ConfigError, WireError
 from kvorum.files.presence import path_exists
-from kvorum.ops.cluster_status import fetch_cluster_status
 from kvorum.ops.local.member import (
     HOST,
     LocalClusterError,
@@ -40,6 +39,7 @@ from kvorum.ops.local.pki import Certificates
 from kvorum.ops.members.execute import initial_cluster, remove_member, retry_member_change
 from kvorum.ops.members.plan import NewMember
 from kvorum.ops.operation.output import pluralize
+from kvorum.ops.status.cluster_status import fetch_cluster_status
 from kvorum.proto.rpc_pb2 import StatusResponse
 
 SIZES = (1, 3, 5, 7)

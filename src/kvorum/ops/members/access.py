@@ -12,11 +12,11 @@ from ipaddress import ip_address
 from typing import Final
 from urllib.parse import urlsplit
 
-from kvorum.ops.cluster_status import MemberView
 from kvorum.ops.deploy.member import MEMBER_HOST, MEMBERS_ONLY, PEER_RULES
-from kvorum.ops.http_probes import admits_anonymous, presented_certificate
 from kvorum.ops.node.command_line import flags_of
 from kvorum.ops.operation.checks import Checks
+from kvorum.ops.status.cluster_status import MemberView
+from kvorum.ops.status.http_probes import admits_anonymous, presented_certificate
 from kvorum.tls.der import Cert
 from kvorum.tls.names import PeerIdentity
 

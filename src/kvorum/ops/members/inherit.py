@@ -9,11 +9,11 @@ from typing import Final
 from urllib.parse import urlsplit
 
 from kvorum.cluster.urls import join_host_port
-from kvorum.ops.cluster_status import MemberView
 from kvorum.ops.deploy.member import PEER_RULES, listen_urls
 from kvorum.ops.members.access import RESTRICTIONS
 from kvorum.ops.members.plan import NewMember
 from kvorum.ops.node.command_line import flags_of, is_kvorum
+from kvorum.ops.status.cluster_status import MemberView
 
 SHARED_FLAGS: Final[Sequence[str]] = (
     "auth-token",

@@ -17,9 +17,9 @@ from dataclasses import dataclass
 from enum import Enum
 
 from kvorum.errors import ConfigError
-from kvorum.ops.cluster_status import ClusterView, MemberView
 from kvorum.ops.operation.errors import RefusedError
 from kvorum.ops.operation.output import pluralize
+from kvorum.ops.status.cluster_status import ClusterView, MemberView
 
 
 @dataclass(frozen=True)

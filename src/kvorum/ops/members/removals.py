@@ -9,8 +9,8 @@ from contextlib import suppress
 from pathlib import Path
 
 from kvorum.files.durable import replace_file
-from kvorum.ops.cluster_status import ClusterView, MemberView
 from kvorum.ops.journal import state_dir
+from kvorum.ops.status.cluster_status import ClusterView, MemberView
 
 _UNFINISHED = ".unfinished"
 

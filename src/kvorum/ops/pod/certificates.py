@@ -18,11 +18,11 @@ from typing import Final
 
 from kvorum.client import TlsOptions
 from kvorum.errors import ConfigError
-from kvorum.ops.http_probes import presented_certificate
 from kvorum.ops.operation.errors import OperationError, ProgressCallback
 from kvorum.ops.pod import kubernetes
 from kvorum.ops.pod.crl import HAS_CRL
 from kvorum.ops.pod.release import read_replicas
+from kvorum.ops.status.http_probes import presented_certificate
 from kvorum.runtime.clock import monotonic_s
 from kvorum.tls.authority import Authority, Usage
 from kvorum.tls.der import Cert

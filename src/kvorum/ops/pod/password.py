@@ -12,8 +12,8 @@ from typing import Final
 
 from kvorum.client import Client
 from kvorum.errors import ConfigError
-from kvorum.ops.invocation import Invocation
 from kvorum.ops.operation.errors import ProgressCallback
+from kvorum.ops.status.invocation import Invocation
 
 FILE_VARIABLE: Final = "KVORUM_ROOT_PASSWORD_FILE"
 POLL_S: Final = 1.0

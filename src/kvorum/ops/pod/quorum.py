@@ -13,10 +13,6 @@ from kvorum.client.calls.endpoint import MemberUrl
 from kvorum.client.calls.methods import MEMBER_LIST
 from kvorum.client.errors import ConnectDeadlineError, DeadlineExceededError
 from kvorum.errors import AuthFailedError, WireError
-from kvorum.ops.cluster_status import fetch_cluster_status
-from kvorum.ops.connection_errors import is_auth_error, reason_of
-from kvorum.ops.http_probes import parse_metrics
-from kvorum.ops.invocation import Invocation
 from kvorum.ops.members.execute import disarm_alarms, remove_member
 from kvorum.ops.members.plan import check_can_remove
 from kvorum.ops.operation.errors import OperationError
@@ -24,6 +20,10 @@ from kvorum.ops.pod.decision import is_surplus
 from kvorum.ops.pod.facts import FOREIGN_POD, Members, Peer
 from kvorum.ops.pod.password import client_with_password
 from kvorum.ops.pod.release import Release
+from kvorum.ops.status.cluster_status import fetch_cluster_status
+from kvorum.ops.status.connection_errors import is_auth_error, reason_of
+from kvorum.ops.status.http_probes import parse_metrics
+from kvorum.ops.status.invocation import Invocation
 from kvorum.proto.rpc_pb2 import MemberListRequest
 
 METRICS_PORT: Final = 2381

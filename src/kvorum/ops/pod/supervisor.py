@@ -12,7 +12,6 @@ from urllib.parse import urlsplit
 from kvorum.errors import KvorumError
 from kvorum.files.presence import path_exists
 from kvorum.network.resolving import resolve
-from kvorum.ops.invocation import Invocation
 from kvorum.ops.members.execute import CHANGE_S_MAX
 from kvorum.ops.operation.errors import OperationError
 from kvorum.ops.pod import volume
@@ -23,6 +22,7 @@ from kvorum.ops.pod.new_cluster import stage_cluster
 from kvorum.ops.pod.observer import Observer
 from kvorum.ops.pod.quorum import Quorum, QuorumFinder
 from kvorum.ops.pod.settings import PodSettings
+from kvorum.ops.status.invocation import Invocation
 
 BUSY_S: Final = 0.5
 IDLE_S: Final = 5.0

@@ -13,8 +13,8 @@ from dataclasses import dataclass
 from typing import Final
 
 from kvorum.ops.deploy.image_names import tag_of, version_in
-from kvorum.ops.implementation import KVORUM, NAMES, STOCK
 from kvorum.ops.operation.errors import OperationError, ProgressCallback
+from kvorum.ops.status.implementation import KVORUM, NAMES, STOCK
 from kvorum.ops.upgrade import runtime
 from kvorum.ops.upgrade.preflight import PreflightFinding, Unchecked
 from kvorum.proto.versions import Version

@@ -21,7 +21,6 @@ from typing import Any, Final
 
 from kvorum.client import Client
 from kvorum.errors import ConfigError, WireError
-from kvorum.ops.cluster_status import ClusterView
 from kvorum.ops.deploy.image_names import (
     KUBEADM_KEYS,
     KUBEADM_RULE,
@@ -35,6 +34,7 @@ from kvorum.ops.node.command_line import is_kvorum
 from kvorum.ops.node.static_pod import StaticPod
 from kvorum.ops.operation.errors import OperationError, ProgressCallback
 from kvorum.ops.operation.polling import poll_until
+from kvorum.ops.status.cluster_status import ClusterView
 from kvorum.ops.upgrade.preflight import PreflightFinding, Unchecked
 from kvorum.ops.upgrade.process_lookup import find_process
 from kvorum.ops.upgrade.runtime import run_tool

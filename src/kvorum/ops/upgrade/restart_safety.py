@@ -8,9 +8,9 @@ from typing import Final
 
 from kvorum.errors import ConfigError
 from kvorum.golang.text import format_size
-from kvorum.ops.cluster_status import ClusterView, MemberView
-from kvorum.ops.invocation import Invocation
 from kvorum.ops.node.command_line import flags_of
+from kvorum.ops.status.cluster_status import ClusterView, MemberView
+from kvorum.ops.status.invocation import Invocation
 from kvorum.ops.upgrade.preflight import PreflightFinding, Unchecked, named
 from kvorum.ops.upgrade.process_lookup import Mount, Process, find_process, read_mounts
 from kvorum.ops.upgrade.settings import (

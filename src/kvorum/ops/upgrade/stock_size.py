@@ -13,11 +13,11 @@ from kvorum.client import EVERYTHING_AFTER, Client
 from kvorum.errors import CompactedError, WireError
 from kvorum.golang.text import format_size
 from kvorum.mvcc.revision import row_key
-from kvorum.ops.cluster_status import ClusterView, MemberView, member_client
-from kvorum.ops.invocation import Invocation
 from kvorum.ops.keys.reader import changes, oldest_revision, read
 from kvorum.ops.operation.errors import OperationError
-from kvorum.ops.quota import quota_flag, read_quota, sizes_of
+from kvorum.ops.status.cluster_status import ClusterView, MemberView, member_client
+from kvorum.ops.status.invocation import Invocation
+from kvorum.ops.status.quota import quota_flag, read_quota, sizes_of
 from kvorum.ops.upgrade.preflight import PreflightFinding, Unchecked
 from kvorum.storage.bbolt import BoltLayout
 from kvorum.storage.buckets import KEY

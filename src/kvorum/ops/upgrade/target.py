@@ -3,8 +3,8 @@
 from dataclasses import dataclass
 
 from kvorum.client import Client
-from kvorum.ops.cluster_status import ClusterView, MemberView
-from kvorum.ops.implementation import KVORUM, NAMES, implementation_of
+from kvorum.ops.status.cluster_status import ClusterView, MemberView
+from kvorum.ops.status.implementation import KVORUM, NAMES, implementation_of
 from kvorum.proto.versions import Version, parse_version
 
 

@@ -13,11 +13,11 @@ from typing import Final
 from kvorum.client.background import stop
 from kvorum.client.keepalive import KeepAlive
 from kvorum.errors import CorruptClusterError, LeaseExistsError, NoSpaceError, WireError
-from kvorum.ops.cluster_status import NO_QUORUM
-from kvorum.ops.connection_errors import reason_of
-from kvorum.ops.invocation import Invocation
 from kvorum.ops.operation.errors import RefusedError
 from kvorum.ops.operation.polling import poll_until
+from kvorum.ops.status.cluster_status import NO_QUORUM
+from kvorum.ops.status.connection_errors import reason_of
+from kvorum.ops.status.invocation import Invocation
 
 LEASE_ID: Final = int.from_bytes(b"kvorum-r")
 TTL_S: Final = 15

@@ -3,10 +3,10 @@
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass
 
-from kvorum.ops.cluster_status import ClusterView, MemberView
-from kvorum.ops.invocation import Invocation
 from kvorum.ops.journal import Journal
 from kvorum.ops.node.command_line import is_kvorum
+from kvorum.ops.status.cluster_status import ClusterView, MemberView
+from kvorum.ops.status.invocation import Invocation
 from kvorum.ops.upgrade.preflight import (
     PreflightFinding,
     check_upgrade,

@@ -9,7 +9,7 @@ from typing import Final
 
 from kvorum.client import Client
 from kvorum.errors import CompactedError, WireError
-from kvorum.ops.cluster_status import ClusterView, MemberView
+from kvorum.ops.status.cluster_status import ClusterView, MemberView
 from kvorum.ops.verify.comparison import Comparison, read_hash
 from kvorum.ops.verify.inventory import AUTH_REVISION, LEASE
 from kvorum.ops.verify.key_digest import KeyDigest, read_digest

@@ -15,9 +15,9 @@ from typing import Final
 
 from kvorum.client import Client
 from kvorum.errors import Code, CompactedError, WireError, status_of
-from kvorum.ops.cluster_status import ClusterView, MemberView
-from kvorum.ops.connection_errors import is_auth_error, reason_of
-from kvorum.ops.member_reads import is_compacted, read_revision
+from kvorum.ops.status.cluster_status import ClusterView, MemberView
+from kvorum.ops.status.connection_errors import is_auth_error, reason_of
+from kvorum.ops.status.member_reads import is_compacted, read_revision
 from kvorum.ops.verify.inventory import AUTH_REVISION, READ_S_MAX, Inventory, read_inventory
 from kvorum.ops.verify.key_digest import choose_block_keys, read_block, read_digest, read_oldest
 from kvorum.ops.verify.verdict import SAME, Verdict, first_difference

@@ -8,8 +8,8 @@ from typing import Any, Final
 from kvorum.client import Client
 from kvorum.client.calls import methods
 from kvorum.errors import RoleNotFoundError, UserNotFoundError
-from kvorum.ops.cluster_status import ClusterView, MemberView
-from kvorum.ops.member_reads import read_revision
+from kvorum.ops.status.cluster_status import ClusterView, MemberView
+from kvorum.ops.status.member_reads import read_revision
 from kvorum.proto import rpc_pb2 as rpc
 from kvorum.proto.versions import Version, parse_version
 

@@ -13,8 +13,8 @@ from itertools import zip_longest
 from typing import Final
 
 from kvorum.client import Client
-from kvorum.ops.cluster_status import MemberView, member_client
 from kvorum.ops.keys.reader import oldest_revision, read
+from kvorum.ops.status.cluster_status import MemberView, member_client
 from kvorum.ops.verify.verdict import Item
 from kvorum.proto.ranges import EVERYTHING_AFTER
 

@@ -25,12 +25,12 @@ from kvorum.errors import (
     PeerUrlExistsError,
     RequestTimeoutError,
 )
-from kvorum.ops.cluster_status import ClusterView, MemberView
 from kvorum.ops.operation.errors import OperationError
 from kvorum.ops.pod import kubernetes, messages, new_cluster, observer, quorum, supervisor, volume
 from kvorum.ops.pod.facts import Ids, Peer
 from kvorum.ops.pod.release import VALUES_HASH, Release
 from kvorum.ops.pod.settings import PodSettings
+from kvorum.ops.status.cluster_status import ClusterView, MemberView
 from kvorum.proto.rpc_pb2 import Member, MemberListResponse, ResponseHeader, StatusResponse
 
 PODS = range(5)

@@ -45,7 +45,7 @@ def test_unreachable_endpoint_hints_at_the_flag_only_if_it_is_the_default(
         assert f"last tried {endpoint}" in error
         return "pass --endpoints" in error
 
-    monkeypatch.setattr("kvorum.ops.cluster_status.REQUEST_TIMEOUT_S", 0.1)
+    monkeypatch.setattr("kvorum.ops.status.cluster_status.REQUEST_TIMEOUT_S", 0.1)
     with socket.socket() as closed:
         closed.bind(("127.0.0.1", 0))
         endpoint = f"127.0.0.1:{closed.getsockname()[1]}"

@@ -20,7 +20,7 @@ from kvorum.client.calls.http_proxy import Proxy, proxy_for
 from kvorum.client.calls.retry import Backoff
 from kvorum.client.errors import ConnectionFailedError
 from kvorum.http2.frames import PING, frame
-from kvorum.ops.connection_errors import explain
+from kvorum.ops.status.connection_errors import explain
 from tests.support.chains import Case, authority, member
 from tests.support.cycles import collect_cycles, collector_off
 from tests.support.dns import Zone, black_hole

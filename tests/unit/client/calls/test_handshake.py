@@ -19,7 +19,7 @@ from kvorum.client.calls.endpoint import parse_endpoint
 from kvorum.client.calls.http import http_connection
 from kvorum.client.calls.tls import ClientTls
 from kvorum.logs.logger import NO_LOG
-from kvorum.ops.http_probes import presented_certificate, probe_member
+from kvorum.ops.status.http_probes import presented_certificate, probe_member
 from kvorum.tls.blocking import check_handshake
 from kvorum.tls.contexts import TlsClient
 from kvorum.tls.der import Cert

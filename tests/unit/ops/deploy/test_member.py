@@ -8,7 +8,6 @@ from pathlib import Path
 import pytest
 import yaml
 
-from kvorum.ops.cluster_status import MemberView
 from kvorum.ops.deploy.member import MemberSpec, default_client_url
 from kvorum.ops.members.inherit import (
     find_program,
@@ -18,6 +17,7 @@ from kvorum.ops.members.inherit import (
     inherited_flags,
 )
 from kvorum.ops.members.plan import NewMember
+from kvorum.ops.status.cluster_status import MemberView
 from tests.support.programs import run_program
 
 START = MemberSpec(

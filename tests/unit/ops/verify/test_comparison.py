@@ -13,14 +13,14 @@ from kvorum.client import Client, ConnectDeadlineError
 from kvorum.client.calls.endpoint import MemberUrl
 from kvorum.errors import CompactedError
 from kvorum.ops import rolling as rolling_module
-from kvorum.ops.cluster_status import fetch_cluster_status
-from kvorum.ops.http_probes import probe_member
-from kvorum.ops.invocation import Invocation
 from kvorum.ops.journal import Journal
 from kvorum.ops.members.execute import remove_member
 from kvorum.ops.operation.checks import Checks
 from kvorum.ops.operation.errors import NotCheckedError, OperationError
 from kvorum.ops.rolling import RollingOperation
+from kvorum.ops.status.cluster_status import fetch_cluster_status
+from kvorum.ops.status.http_probes import probe_member
+from kvorum.ops.status.invocation import Invocation
 from kvorum.ops.verify import comparison, key_digest
 from kvorum.ops.verify.baseline import (
     compare_keys,

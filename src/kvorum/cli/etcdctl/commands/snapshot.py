@@ -20,7 +20,7 @@ from kvorum.cli.shared.stdio import write_error, write_text
 from kvorum.client import ConnectDeadlineError, describe
 from kvorum.errors import WireError
 from kvorum.golang.text import format_size
-from kvorum.ops.connection_errors import reason_of
+from kvorum.ops.status.connection_errors import reason_of
 
 _CLIENT: Final = "client"
 _UNITS: Final = ((3600, "hour"), (60, "minute"), (1, "second"))

@@ -14,8 +14,8 @@ from kvorum.console.observer import Observer
 from kvorum.errors import ConfigError, WireError
 from kvorum.ops.backup.stores.errors import install_hint
 from kvorum.ops.backup.stores.store import open_store
-from kvorum.ops.connection_errors import is_outage, reason_of
 from kvorum.ops.keys.browse import Browser
+from kvorum.ops.status.connection_errors import is_outage, reason_of
 lazy from kvorum.console.api.call import Console
 lazy from kvorum.console.server import plan_listener, serve
 lazy from kvorum.tls.pem import read_chain

@@ -18,13 +18,13 @@ from kvorum.cli.shared.pflag import PATH, STRINGS, UINT64
 from kvorum.client import ConnectDeadlineError
 from kvorum.datadir.amend import read_revision
 from kvorum.errors import ConfigError
-from kvorum.ops.cluster_status import ClusterView, MemberView, fetch_cluster_status
 from kvorum.ops.members.plan import add_command
 from kvorum.ops.operation.errors import OperationError
 from kvorum.ops.recovery.alarms import CORRUPT_CHECK
 from kvorum.ops.recovery.bump import BUMP, BUMP_HELP, add_bump
 from kvorum.ops.recovery.quorum import PEERS_CHECK, check_recovery, force_new_cluster
 from kvorum.ops.recovery.survivor import read_survivors
+from kvorum.ops.status.cluster_status import ClusterView, MemberView, fetch_cluster_status
 
 _LAST_STEP = "Verify the cluster: `kvorum doctor` with all endpoints must report no problem."
 

@@ -15,11 +15,16 @@ from kvorum.ops.backup.catalog.choice import choose_lineage
 from kvorum.ops.backup.catalog.recent import read_recent
 from kvorum.ops.backup.stores.fanout import to_daemon_thread
 from kvorum.ops.backup.stores.store import Store
-from kvorum.ops.cluster_status import ClusterView, MemberView, fetch_cluster_status, fetch_status
 from kvorum.ops.defrag import is_local
-from kvorum.ops.foreign_endpoints import find_foreign_endpoints
-from kvorum.ops.member_reads import list_members
 from kvorum.ops.operation.errors import RefusedError
+from kvorum.ops.status.cluster_status import (
+    ClusterView,
+    MemberView,
+    fetch_cluster_status,
+    fetch_status,
+)
+from kvorum.ops.status.foreign_endpoints import find_foreign_endpoints
+from kvorum.ops.status.member_reads import list_members
 from kvorum.proto.rpc_pb2 import MemberListResponse, StatusResponse
 
 

@@ -17,8 +17,8 @@ from kvorum.ops.backup.full.maintenance import StoreMaintenance
 from kvorum.ops.backup.full.retention import Retention, expired_in_lineage
 from kvorum.ops.backup.full.sources import choose_members, corrupt_members, current_members
 from kvorum.ops.backup.stores.fanout import is_busy, to_daemon_thread, wait_until_idle
-from kvorum.ops.cluster_status import ClusterView, member_client
 from kvorum.ops.operation.errors import OperationError
+from kvorum.ops.status.cluster_status import ClusterView, member_client
 from kvorum.runtime.clock import unix_ms
 
 

@@ -13,8 +13,8 @@ from kvorum.datadir.incremental import PointInTimeView
 from kvorum.datadir.inputs import open_input
 from kvorum.errors import CompactedError, WireError
 from kvorum.ops.backup.catalog.position import Position, read_position
-from kvorum.ops.cluster_status import NO_QUORUM, ClusterView, MemberView, member_client
 from kvorum.ops.operation.errors import OperationError
+from kvorum.ops.status.cluster_status import NO_QUORUM, ClusterView, MemberView, member_client
 from kvorum.ops.verify.verdict import SAME, Verdict
 from kvorum.proto.rpc_pb2 import CORRUPT, HashKVResponse, StatusResponse
 from kvorum.proto.versions import Version

@@ -7,9 +7,9 @@ its members started. Whatever is in doubt is backed up.
 import asyncio
 
 from kvorum.client import Client, TlsOptions
-from kvorum.ops.cluster_status import ClusterView
-from kvorum.ops.http_probes import probe_member
 from kvorum.ops.operation.errors import RefusedError
+from kvorum.ops.status.cluster_status import ClusterView
+from kvorum.ops.status.http_probes import probe_member
 
 START_ERROR_S = 1.0
 """A start time counts from the boot time, which the kernel truncates to seconds."""

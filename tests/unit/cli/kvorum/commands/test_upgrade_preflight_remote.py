@@ -3,7 +3,7 @@
 from types import SimpleNamespace
 
 from kvorum.cli.kvorum.commands.upgrade.preflight import check_member, check_release
-from kvorum.ops.implementation import KVORUM
+from kvorum.ops.status.implementation import KVORUM
 from kvorum.ops.upgrade.target import Target
 from kvorum.proto.rpc_pb2 import StatusResponse
 from kvorum.proto.versions import Version

@@ -6,7 +6,7 @@ from kvorum.cli.kvorum.runner import Operation, connection_flags, run_operation
 from kvorum.cli.kvorum.table import format_table
 from kvorum.cli.shared.cobra import Context
 from kvorum.cli.shared.exits import CommandError
-from kvorum.ops.cluster_status import ClusterView, MemberView, fetch_cluster_status
+from kvorum.ops.status.cluster_status import ClusterView, MemberView, fetch_cluster_status
 
 
 @MEMBER.command(

@@ -7,7 +7,7 @@ from typing import Final
 
 from kvorum.client import parse_endpoint
 from kvorum.golang.quote import to_bytes
-from kvorum.ops.cluster_status import ClusterView
+from kvorum.ops.status.cluster_status import ClusterView
 
 _NEEDS_OTHER_MEMBER: Final = " Its --endpoints must include a member that keeps running."
 

@@ -12,11 +12,11 @@ from dataclasses import dataclass, replace
 from kvorum.client import Client, parse_endpoint
 from kvorum.client.calls.endpoint import MemberUrl
 from kvorum.errors import StatusError, UnavailableError, WireError
-from kvorum.ops import member_reads
-from kvorum.ops.connection_errors import is_auth_error, reason_of
-from kvorum.ops.foreign_endpoints import find_foreign_endpoints
-from kvorum.ops.member_reads import applied_index, list_members, read_revision, wait_applied
 from kvorum.ops.operation.errors import RefusedError
+from kvorum.ops.status import member_reads
+from kvorum.ops.status.connection_errors import is_auth_error, reason_of
+from kvorum.ops.status.foreign_endpoints import find_foreign_endpoints
+from kvorum.ops.status.member_reads import applied_index, list_members, read_revision, wait_applied
 from kvorum.proto.alarms import DATABASE_DAMAGED, DISK_STALLED, alarm_name
 from kvorum.proto.rpc_pb2 import (
     NOSPACE,

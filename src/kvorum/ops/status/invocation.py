@@ -4,9 +4,9 @@ import asyncio
 from dataclasses import dataclass
 
 from kvorum.client import Client, TlsOptions
-from kvorum.ops.cluster_status import MemberView, fetch_cluster_status
 from kvorum.ops.operation.checks import Checks
-lazy from kvorum.ops.http_probes import HttpProbe, fetch, probe_member
+from kvorum.ops.status.cluster_status import MemberView, fetch_cluster_status
+lazy from kvorum.ops.status.http_probes import HttpProbe, fetch, probe_member
 
 
 @dataclass

@@ -8,7 +8,7 @@ from random import Random
 import pytest
 
 from kvorum.client import Client
-from kvorum.ops.cluster_status import (
+from kvorum.ops.status.cluster_status import (
     _find_stray_endpoints,
     _member_view,
     _view_of,

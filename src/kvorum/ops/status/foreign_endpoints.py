@@ -4,7 +4,7 @@ from contextlib import suppress
 
 from kvorum.client import Client
 from kvorum.errors import WireError
-from kvorum.ops.member_reads import REQUEST_TIMEOUT_S, list_members
+from kvorum.ops.status.member_reads import REQUEST_TIMEOUT_S, list_members
 from kvorum.proto.rpc_pb2 import Member, MemberListResponse, StatusResponse
 
 

@@ -4,9 +4,9 @@ import math
 from collections.abc import Sequence
 from typing import Final
 
-from kvorum.ops.cluster_status import ClusterView, MemberView
-from kvorum.ops.http_probes import HttpProbe
-from kvorum.ops.invocation import Invocation
+from kvorum.ops.status.cluster_status import ClusterView, MemberView
+from kvorum.ops.status.http_probes import HttpProbe
+from kvorum.ops.status.invocation import Invocation
 from kvorum.proto.alarms import QUOTA_BYTES_DEFAULT
 from kvorum.proto.rpc_pb2 import NOSPACE, StatusResponse
 from kvorum.rules.defrag import Sizes
