@@ -6,7 +6,7 @@ from types import SimpleNamespace
 import pytest
 
 from kvorum.ops.status.http_probes import probe_member
-from kvorum.ops.unpatched_members import find_leaking
+from kvorum.ops.verify.unpatched_members import find_leaking
 from tests.support.cluster import command_of, start_cluster, start_member
 from tests.support.ops_cli import kvorum
 from tests.support.random_requests import PASSWORD, Connection, Refused

@@ -493,7 +493,7 @@ ADVISING = (
     "cli/kvorum/commands/doctor.py",
     "datadir/stock_membership.py",
     "ops/doctor/*.py",
-    "ops/unpatched_members.py",
+    "ops/verify/unpatched_members.py",
     "ops/upgrade/conversion_space.py",
 )
 

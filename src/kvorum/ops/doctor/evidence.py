@@ -22,10 +22,10 @@ from kvorum.ops.operation.errors import RefusedError
 from kvorum.ops.status.cluster_status import ClusterView, MemberView, fetch_cluster_status
 from kvorum.ops.status.http_probes import HttpProbe, fetch, presented_certificate, probe_member
 from kvorum.ops.status.member_reads import read_revision
-from kvorum.ops.unpatched_members import Unpatched, exposed, find_leaking, find_unpatched
 from kvorum.ops.upgrade.process_lookup import find_process
 from kvorum.ops.upgrade.settings import Setting, forcing_setting, settings_of
 from kvorum.ops.verify.comparison import Comparison, compare_members
+from kvorum.ops.verify.unpatched_members import Unpatched, exposed, find_leaking, find_unpatched
 
 NOT_REQUESTED = "not requested"
 PINGS_COUNT = 5

@@ -12,9 +12,9 @@ from kvorum.cli.kvorum.runner import (
 from kvorum.cli.shared.cobra import Context, flag
 from kvorum.cli.shared.pflag import STRING
 from kvorum.ops.status.implementation import KVORUM, NAMES
-from kvorum.ops.unpatched_members import RBAC
 from kvorum.ops.upgrade.migration import Migration
 from kvorum.ops.upgrade.stock_size import QUOTA
+from kvorum.ops.verify.unpatched_members import RBAC
 
 
 @ROOT.command(
