@@ -247,7 +247,7 @@ def test_skipped_cluster_check_still_checks_the_endpoints() -> None:
 
 INTERRUPTED_DEFRAG = """
 import asyncio, runpy, signal
-from kvorum.ops import defrag
+from kvorum.ops.maintenance import defrag
 async def press_ctrl_c(*_):
     signal.raise_signal(signal.SIGINT)
     await asyncio.Event().wait()
@@ -275,7 +275,7 @@ def test_loss_of_all_data_during_the_pause_is_found(tmp_path, monkeypatch, capfd
         cluster.wait_healthy()
 
     pause = SimpleNamespace(sleep=lambda _: asyncio.to_thread(lose_everything))
-    monkeypatch.setattr("kvorum.ops.defrag.asyncio", pause)
+    monkeypatch.setattr("kvorum.ops.maintenance.defrag.asyncio", pause)
     monkeypatch.setenv("XDG_STATE_HOME", str(tmp_path))
     with start_cluster() as cluster:
         write_old_revisions(cluster)

@@ -2,9 +2,9 @@
 
 import pytest
 
+from kvorum.ops.maintenance.target import Target
 from kvorum.ops.status.http_probes import HttpProbe, probe_member
 from kvorum.ops.upgrade.migration import check_way_back
-from kvorum.ops.upgrade.target import Target
 from kvorum.proto.versions import Version
 from tests.runbook.test_migrate_command import back_to, migrate
 from tests.support.cluster import start_cluster

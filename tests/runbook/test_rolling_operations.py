@@ -16,8 +16,8 @@ import grpc
 import pytest
 
 from kvorum.client import Client
-from kvorum.ops import rolling
-from kvorum.ops.journal import Journal, open_journal
+from kvorum.ops.maintenance import rolling
+from kvorum.ops.maintenance.journal import Journal, open_journal
 from kvorum.ops.node.command_line import is_kvorum
 from kvorum.ops.operation.checks import Checks
 from kvorum.ops.operation.errors import OperationError

@@ -19,12 +19,12 @@ from kvorum.errors import (
     UnavailableError,
     UnhealthyClusterError,
 )
-from kvorum.ops.journal import open_journal
+from kvorum.ops.maintenance.journal import open_journal
+from kvorum.ops.maintenance.rolling import RollingOperation
 from kvorum.ops.members.plan import Action, NewMember, Step, check_can_remove
 from kvorum.ops.members.removals import finish_removals, record_removal
 from kvorum.ops.operation.errors import OperationError, RefusedError
 from kvorum.ops.operation.polling import WaitTimeoutError, poll_until
-from kvorum.ops.rolling import RollingOperation
 from kvorum.ops.status.cluster_status import ClusterView, MemberView, fetch_cluster_status
 from kvorum.ops.status.invocation import Invocation
 from kvorum.proto.alarms import alarm_name

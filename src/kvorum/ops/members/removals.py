@@ -9,7 +9,7 @@ from contextlib import suppress
 from pathlib import Path
 
 from kvorum.files.durable import replace_file
-from kvorum.ops.journal import state_dir
+from kvorum.ops.maintenance.journal import state_dir
 from kvorum.ops.status.cluster_status import ClusterView, MemberView
 
 _UNFINISHED = ".unfinished"

@@ -16,15 +16,15 @@ from dataclasses import dataclass
 from typing import Final, NoReturn
 
 from kvorum.errors import ConfigError, WireError
-from kvorum.ops.journal import RestartEntry
+from kvorum.ops.maintenance.journal import RestartEntry
+from kvorum.ops.maintenance.rolling import RollingOperation
+from kvorum.ops.maintenance.target import Target
 from kvorum.ops.operation.errors import OperationError
 from kvorum.ops.operation.polling import WaitTimeoutError, poll_until, race
-from kvorum.ops.rolling import RollingOperation
 from kvorum.ops.status.cluster_status import ClusterView, fetch_cluster_status
 from kvorum.ops.upgrade.pod_watch import KUBEADM_WAIT_S
 from kvorum.ops.upgrade.process_lookup import find_process
 from kvorum.ops.upgrade.swaps import BinarySwap, resume_swap
-from kvorum.ops.upgrade.target import Target
 from kvorum.proto.versions import Version, parse_version
 from kvorum.runtime.threads import start_call
 

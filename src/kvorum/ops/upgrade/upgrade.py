@@ -3,7 +3,8 @@
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass
 
-from kvorum.ops.journal import Journal
+from kvorum.ops.maintenance.journal import Journal
+from kvorum.ops.maintenance.target import Target
 from kvorum.ops.node.command_line import is_kvorum
 from kvorum.ops.status.cluster_status import ClusterView, MemberView
 from kvorum.ops.status.invocation import Invocation
@@ -16,7 +17,6 @@ from kvorum.ops.upgrade.preflight import (
 )
 from kvorum.ops.upgrade.process_lookup import Process, find_process
 from kvorum.ops.upgrade.rollout import Rollout
-from kvorum.ops.upgrade.target import Target
 from kvorum.proto.versions import Version, parse_version
 
 CheckRelease = Callable[[MemberView, Sequence[str], Process | None], Iterator[PreflightFinding]]

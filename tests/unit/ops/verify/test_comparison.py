@@ -12,12 +12,12 @@ import pytest
 from kvorum.client import Client, ConnectDeadlineError
 from kvorum.client.calls.endpoint import MemberUrl
 from kvorum.errors import CompactedError
-from kvorum.ops import rolling as rolling_module
-from kvorum.ops.journal import Journal
+from kvorum.ops.maintenance import rolling as rolling_module
+from kvorum.ops.maintenance.journal import Journal
+from kvorum.ops.maintenance.rolling import RollingOperation
 from kvorum.ops.members.execute import remove_member
 from kvorum.ops.operation.checks import Checks
 from kvorum.ops.operation.errors import NotCheckedError, OperationError
-from kvorum.ops.rolling import RollingOperation
 from kvorum.ops.status.cluster_status import fetch_cluster_status
 from kvorum.ops.status.http_probes import probe_member
 from kvorum.ops.status.invocation import Invocation

@@ -15,7 +15,7 @@ from kvorum.ops.backup.catalog.choice import choose_lineage
 from kvorum.ops.backup.catalog.recent import read_recent
 from kvorum.ops.backup.stores.fanout import to_daemon_thread
 from kvorum.ops.backup.stores.store import Store
-from kvorum.ops.defrag import is_local
+from kvorum.ops.maintenance.defrag import is_local
 from kvorum.ops.operation.errors import RefusedError
 from kvorum.ops.status.cluster_status import (
     ClusterView,

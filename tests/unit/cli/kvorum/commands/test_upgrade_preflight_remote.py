@@ -3,8 +3,8 @@
 from types import SimpleNamespace
 
 from kvorum.cli.kvorum.commands.upgrade.preflight import check_member, check_release
+from kvorum.ops.maintenance.target import Target
 from kvorum.ops.status.implementation import KVORUM
-from kvorum.ops.upgrade.target import Target
 from kvorum.proto.rpc_pb2 import StatusResponse
 from kvorum.proto.versions import Version
 from tests.support.cases import for_each

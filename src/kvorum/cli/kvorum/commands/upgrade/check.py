@@ -7,7 +7,7 @@ from kvorum.cli.kvorum.runner import Operation, connection_flags, run_operation
 from kvorum.cli.shared.cobra import Context, flag
 from kvorum.cli.shared.exits import CommandError
 from kvorum.cli.shared.pflag import STRING
-from kvorum.ops.rolling import find_loss
+from kvorum.ops.maintenance.rolling import find_loss
 from kvorum.ops.status.cluster_status import fetch_cluster_status
 from kvorum.ops.upgrade.preflight import PreflightFinding, members_to_upgrade, next_version
 from kvorum.ops.upgrade.restart_safety import check_restarts

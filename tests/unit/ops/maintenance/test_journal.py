@@ -2,10 +2,10 @@
 
 import pytest
 
-from kvorum.ops.journal import RestartEntry, open_journal
+from kvorum.ops.maintenance.journal import RestartEntry, open_journal
+from kvorum.ops.maintenance.target import Target
 from kvorum.ops.operation.errors import RefusedError
 from kvorum.ops.upgrade.swaps import file_swap, resume_swap
-from kvorum.ops.upgrade.target import Target
 from kvorum.ops.verify.baseline import ClusterBaseline
 from kvorum.ops.verify.key_digest import KeyDigest
 from kvorum.proto.versions import Version

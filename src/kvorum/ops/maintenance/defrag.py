@@ -20,10 +20,10 @@ from kvorum.client import Client, DeadlineExceededError, describe, parse_endpoin
 from kvorum.client.calls.classify import is_transient
 from kvorum.errors import CompactedError, UnavailableError, WireError
 from kvorum.golang.text import format_size
-from kvorum.ops.journal import open_journal
+from kvorum.ops.maintenance.journal import open_journal
+from kvorum.ops.maintenance.rolling import RollingOperation
 from kvorum.ops.operation.errors import OperationError, ProgressCallback, RefusedError
 from kvorum.ops.operation.polling import poll_until
-from kvorum.ops.rolling import RollingOperation
 from kvorum.ops.status.cluster_status import (
     REQUEST_TIMEOUT_S,
     ClusterView,

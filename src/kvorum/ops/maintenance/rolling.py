@@ -19,7 +19,7 @@ from functools import partial
 from typing import Final
 
 from kvorum.errors import WireError
-from kvorum.ops.journal import Journal, open_journal
+from kvorum.ops.maintenance.journal import Journal, open_journal
 from kvorum.ops.operation.checks import Checks
 from kvorum.ops.operation.errors import NotCheckedError, OperationError, RefusedError
 from kvorum.ops.operation.polling import WaitTimeoutError, poll_until, race

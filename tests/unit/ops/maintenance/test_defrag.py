@@ -6,7 +6,7 @@ import pytest
 
 from kvorum.client import Client
 from kvorum.errors import CompactedError
-from kvorum.ops import defrag
+from kvorum.ops.maintenance import defrag
 from kvorum.ops.operation.polling import WaitTimeoutError
 from kvorum.ops.status.cluster_status import fetch_cluster_status
 from tests.support.embed.clusters import cluster_of_three

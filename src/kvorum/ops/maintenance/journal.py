@@ -14,9 +14,9 @@ from typing import Any, Final
 
 from kvorum.files.durable import replace_file
 from kvorum.golang.text import NS_PER_S, format_duration
+from kvorum.ops.maintenance.target import Target
 from kvorum.ops.operation.errors import RefusedError
 from kvorum.ops.status.cluster_status import ClusterView
-from kvorum.ops.upgrade.target import Target
 from kvorum.ops.verify.baseline import ClusterBaseline
 from kvorum.ops.verify.key_digest import KeyDigest
 from kvorum.proto.versions import parse_version
