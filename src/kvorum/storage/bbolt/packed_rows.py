@@ -1,7 +1,7 @@
 """Rows as a leaf stores them: each key joined to its value, with their checksum.
 
-A hash and a copy of the file need no separate keys. Checking a row then takes one slice and one CRC
-instead of two each, and a copy keeps the checksum.
+A hash and a copy of the file need no separate values. Checking a row then takes one CRC instead of
+two, and a copy keeps the checksum.
 """
 
 from collections.abc import Iterable
@@ -61,18 +61,19 @@ class PackedRows:
         checksums = stored_checksums(page)
         rows: list[bytes] = []
         key_sizes: list[int] = []
-        previous = b""
+        previous = b""  # so an empty key is out of order as well
         elements = data[element : element + ELEMENT_BYTES * count]
         for flags, pos, key_size, value_size in read_elements(elements):
             row_end = row_at + key_size + value_size
-            if flags or element + pos != row_at or row_end > end or not key_size:
+            if flags or element + pos != row_at or row_end > end:
                 return False
             row = data[row_at:row_end]
-            if row <= previous or crc32c(key_size, row) != checksums[len(rows)]:
+            key = row[:key_size]
+            if key <= previous or crc32c(key_size, row) != checksums[len(rows)]:
                 return False
             rows.append(row)
             key_sizes.append(key_size)
-            previous, row_at = row, row_end
+            previous, row_at = key, row_end
             element += ELEMENT_BYTES
         check_leaf_gap(page_id, page)
         self.joined += rows
