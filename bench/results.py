@@ -80,7 +80,7 @@ class Result:
         is_known = all(isinstance(one, float) and 0 < one < math.inf for one in own + other)
         if not is_known or server == baseline:
             return None
-        return statistics.median(map(truediv, own, other))
+        return statistics.median(map(truediv, own, other, strict=True))
 
     def table(self, figures: Sequence[str] = (), *, with_quotients: bool = True) -> str:
         """Return each server's values, and its ratios to the first server that has the figure."""
