@@ -20,12 +20,17 @@ _unpack: Final[Callable[[bytes], Iterator[tuple[int, int, int]]]] = _PLACE.iter_
 
 
 @final
+class Placement:
+    """An identity, which commits share while they leave the rows in place."""
+
+
+@final
 class Places:
     """Where some values are."""
 
     __slots__ = ("packed", "placement")
 
-    def __init__(self, placement: object, packed: bytes) -> None:
+    def __init__(self, placement: Placement, packed: bytes) -> None:
         self.placement, self.packed = placement, packed
 
 
@@ -33,7 +38,7 @@ class Places:
 class Locator:
     """Locates and copies values in one commit. Rows from the key `end` on are about to move."""
 
-    def __init__(self, pages: Pages, cursor: Cursor, end: bytes, placement: object) -> None:
+    def __init__(self, pages: Pages, cursor: Cursor, end: bytes, placement: Placement) -> None:
         self._pages, self._cursor, self._end, self._placement = pages, cursor, end, placement
 
     def locate(self, rows: Sequence[bytes], room_bytes: int) -> tuple[Places, list[int]]:
