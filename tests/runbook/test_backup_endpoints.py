@@ -11,7 +11,7 @@ import pytest
 
 from kvorum.client import Client
 from kvorum.ops.backup.catalog.timeline import LATE_MS
-from kvorum.ops.backup.full.endpoints import NoMajorityError, fetch_own_cluster
+from kvorum.ops.backup.full.endpoints import NoMajorityError, _has_member_at, fetch_own_cluster
 from kvorum.ops.backup.full.twins import START_ERROR_S
 from kvorum.proto.rpc_pb2 import LeaseGrantRequest
 from tests.support.backups import backup_service, backups_of, newest_of
@@ -199,6 +199,36 @@ def test_service_that_starts_beside_a_dead_member_finds_the_others(tmp_path):
             revision = put(cluster.targets[1])
             wait_until(lambda: newest_of(str(store)) == revision, (tmp_path / "log").read_text)
     assert len({one.lineage for one in backups_of(str(store))}) == 1
+
+
+@pytest.mark.extended
+@pytest.mark.parametrize("flag", ["--store", "--secondary-store"])
+def test_service_whose_member_is_down_adopts_no_other_cluster_of_its_stores(flag, tmp_path):
+    used, empty, log = tmp_path / "used", tmp_path / "empty", tmp_path / "log"
+    used.mkdir(), empty.mkdir()
+    stores = [f"--secondary-store={used}"] * (flag != "--store")
+    primary = empty if stores else used
+    with start_member("stock3.6") as other:
+        done = kvorum("backup", "--once", f"--endpoints={other.target}", f"--store={used}")
+        assert done.returncode == DONE
+        own = f"--endpoints=127.0.0.1:{free_port()}"
+        with backup_service(str(primary), own, *stores, log=log):
+            wait_until(lambda: "refused" in log.read_text(), log.read_text)
+    assert (len(backups_of(str(used))), len(backups_of(str(empty)))) == (1, 0)
+
+
+@pytest.mark.parametrize(
+    ("url", "is_here"),
+    [
+        ("https://127.0.0.2:2379", True),
+        ("https://localhost:2379", True),
+        ("https://127.0.0.1:22379", False),
+        ("https://192.0.2.1:2379", False),
+        ("https://[2001:db8::1]:2379", False),
+    ],
+)
+def test_member_of_a_backup_is_here_if_it_has_an_own_address_and_the_port(url, is_here):
+    assert _has_member_at([url], "https://127.0.0.1:2379") == is_here
 
 
 @pytest.mark.extended

@@ -5,6 +5,7 @@ client would take whichever endpoint comes first.
 """
 
 import asyncio
+import socket
 from collections.abc import Sequence
 from contextlib import suppress
 from dataclasses import dataclass, replace
@@ -65,7 +66,10 @@ class MemberEndpoints:
         if not backups or (choice := choose_lineage(backups)).refusal:
             return  # the last backup may be another cluster's
         last, urls = choice.lineage.last, []
-        for url in filter(None, last.client_urls.split(",")):
+        stored_urls = [url for url in last.client_urls.split(",") if url]
+        if not await to_daemon_thread(_has_member_at, stored_urls, own):
+            return  # a drill with a copy of the store must not adopt the live cluster
+        for url in stored_urls:
             # The store must not make the service send its password in plain text.
             is_weaker = url.startswith(("http:", "unix:")) and own.startswith(("https:", "unixs:"))
             if url == own or is_weaker or parse_endpoint(url).problem:
@@ -83,6 +87,28 @@ class MemberEndpoints:
             urls = [one.endpoint for one in voters if one.endpoint]
             urls += [url for one in voters for url in one.client_urls if url in known]
             self._client.use_endpoints([*dict.fromkeys([*self._given, *urls])])
+
+
+def _has_member_at(client_urls: Sequence[str], loopback_url: str) -> bool:
+    """Return whether one of the URLs has an address of this machine, and the loopback URL's port."""
+    own_address = parse_endpoint(loopback_url).address
+    for url in client_urls:
+        address = parse_endpoint(url).address
+        host, _, port = address.rpartition(":")
+        if address == own_address:
+            return True
+        if port == own_address.rpartition(":")[2] and _is_own_host(host.strip("[]")):
+            return True
+    return False
+
+
+def _is_own_host(host: str) -> bool:
+    with suppress(OSError, UnicodeError):
+        for family, kind, _, _, address in socket.getaddrinfo(host, 0, type=socket.SOCK_DGRAM):
+            with suppress(OSError), socket.socket(family, kind) as probe:
+                probe.bind(address)
+                return True
+    return False
 
 
 async def fetch_own_cluster(client: Client) -> ClusterView:

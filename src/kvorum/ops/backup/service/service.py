@@ -95,7 +95,8 @@ class Service:
         while True:
             try:
                 if not self._cluster_id:
-                    await self._endpoints.recall(lock.store)
+                    if lock.store is self._stores[0]:  # other clusters may share a secondary store
+                        await self._endpoints.recall(lock.store)
                     self._cluster_id = f"{(await fetch_own_cluster(self._job.client)).id:x}"
                 await lock.renew(self._cluster_id)
             except (KvorumError, OSError) as error:
