@@ -115,6 +115,9 @@ class Story:
         self.survive(name, original.revision - 3)
         self.cluster.raft_offset, self.cluster.compacted = original.raft_offset, original.compacted
 
+    def compact(self):
+        self.cluster.compacted = self.cluster.revision
+
     def idle(self, entries):
         """Commit Raft entries that make no revision."""
         self.cluster.raft_offset += int(entries)
@@ -204,6 +207,7 @@ CASES = {
     "a second restore from the old lineage": (f"{RESTORED}, C restore A 9, C new_id, C full", "C"),
     "a second restore with the same ID": (f"{FORKED}, C restore A 210, C full", "C"),
     "a copy of a cluster that began with a bump": (f"{BUMPED}, B copy A, B put 3, B full", "AB"),
+    "such a copy that has compacted": (f"{BUMPED}, B copy A, B put 9, B compact, B full", "AB"),
     "a copy from before the oldest backup of such a cluster": (
         "A bump 9000, A put 200, B copy A, A idle 50, A full, A segment 9, B put 3, B full",
         "AB",
