@@ -17,10 +17,18 @@ from kvorum.proto.rpc_pb2 import LeaseGrantRequest
 from tests.support.backups import backup_service, backups_of, newest_of
 from tests.support.calls import Calls
 from tests.support.cluster import start_cluster, start_member
-from tests.support.ops_cli import DONE, FAILED, NOT_CHECKED, REFUSED, kvorum
+from tests.support.ops_cli import DONE, FAILED, NOT_CHECKED, REFUSED, WRONG_USE, kvorum
 from tests.support.params import extended
 from tests.support.servers import free_port, start_server
 from tests.support.waiting import wait_until
+
+DOUBT_S = 4 * START_ERROR_S
+"""A member's start time is known only to a few seconds: its clock is read to one, too."""
+
+
+def outwait_doubt(seconds=DOUBT_S):
+    until_s = time.monotonic() + seconds
+    wait_until(lambda: time.monotonic() > until_s)
 
 
 def put(target, **fields):
@@ -204,17 +212,19 @@ def test_service_that_starts_beside_a_dead_member_finds_the_others(tmp_path):
 @pytest.mark.extended
 @pytest.mark.parametrize("flag", ["--store", "--secondary-store"])
 def test_service_whose_member_is_down_adopts_no_other_cluster_of_its_stores(flag, tmp_path):
-    used, empty, log = tmp_path / "used", tmp_path / "empty", tmp_path / "log"
+    used, empty, log, port = tmp_path / "used", tmp_path / "empty", tmp_path / "log", free_port()
     used.mkdir(), empty.mkdir()
-    stores = [f"--secondary-store={used}"] * (flag != "--store")
-    primary = empty if stores else used
+    primary, flags = (used, []) if flag == "--store" else (empty, [f"{flag}={used}"])
     with start_member("stock3.6") as other:
         done = kvorum("backup", "--once", f"--endpoints={other.target}", f"--store={used}")
         assert done.returncode == DONE
-        own = f"--endpoints=127.0.0.1:{free_port()}"
-        with backup_service(str(primary), own, *stores, log=log):
+        (foreign,) = backups_of(str(used))
+        with backup_service(str(primary), f"--endpoints=127.0.0.1:{port}", *flags, log=log):
             wait_until(lambda: "refused" in log.read_text(), log.read_text)
-    assert (len(backups_of(str(used))), len(backups_of(str(empty)))) == (1, 0)
+            with start_server("stock3.6", client_port=port):
+                wait_until(lambda: "stored " in log.read_text(), log.read_text)
+    (new,) = (one for one in backups_of(str(primary)) if one.directory != foreign.directory)
+    assert new.cluster_id != foreign.cluster_id
 
 
 @pytest.mark.parametrize(
@@ -237,20 +247,15 @@ def test_twin_is_refused_until_it_has_outlived_the_original(kind, tmp_path):
     def back_up(member):
         return kvorum("backup", "--once", f"--store={store}", f"--endpoints={member.target}")
 
-    def is_refused():
-        """A start time is known only to a few seconds, so the first attempts are in doubt."""
-        shutil.rmtree(store)
-        store.mkdir()
-        put(live.target)
-        assert back_up(live).returncode == DONE
-        return "another cluster with the same ID" in back_up(twin).stderr
-
     (store := tmp_path / "store").mkdir()
     peer_url = "http://10.0.0.1:2380"
     flags = "--name=m1", f"--initial-cluster=m1={peer_url}"
     flags += (f"--initial-advertise-peer-urls={peer_url}",)
     with start_member(kind, *flags) as live, start_member(kind, *flags) as twin:
-        wait_until(is_refused)
+        outwait_doubt()
+        put(live.target)
+        assert back_up(live).returncode == DONE
+        assert "another cluster with the same ID" in back_up(twin).stderr
         with backup_service(str(store), f"--endpoints={twin.target}", log=tmp_path / "log") as run:
             assert run.wait() == REFUSED
         assert len(backups_of(str(store))) == 1
@@ -261,6 +266,33 @@ def test_twin_is_refused_until_it_has_outlived_the_original(kind, tmp_path):
         assert back_up(live).returncode == DONE  # which a twin's lineage does not keep out
     first, second, third = (one.lineage for one in backups_of(str(store)))
     assert first == third != second
+
+
+@pytest.mark.extended
+def test_copy_that_backs_up_first_does_not_lock_out_the_restarted_original(tmp_path):
+    def back_up(member):
+        done = kvorum("backup", "--once", f"--store={store}", f"--endpoints={member.target}")
+        assert done.returncode == DONE, done.stderr
+
+    (store := tmp_path / "store").mkdir()
+    with start_member("stock3.6") as live, start_member("stock3.6") as copy:
+        put(live.target)
+        back_up(live)
+        live.stop(), copy.stop()
+        shutil.rmtree(copy.data_dir)
+        shutil.copytree(live.data_dir, copy.data_dir)
+        for member in (live, copy):
+            member.start()
+            member.wait_ready()
+            with Calls(member.target) as calls:
+                calls.put(b"owner", member.target.encode())
+        outwait_doubt()
+        back_up(copy)
+        back_up(live)
+    first, second, third = (one.lineage for one in backups_of(str(store)))
+    assert first == second != third
+    restore = kvorum("restore", f"--store={store}", f"--data-dir={tmp_path / 'new'}", "--dry-run")
+    assert (restore.returncode, "--lineage" in restore.stderr) == (WRONG_USE, True)
 
 
 @pytest.mark.extended
@@ -284,10 +316,7 @@ def test_service_does_not_take_its_own_late_changes_for_a_twin(tmp_path, is_kill
             server.kill9()
             shutil.rmtree(server.data_dir)
             server.restart()
-            in_doubt_until_s = time.monotonic() + (
-                LATE_MS / 1000 if is_killed else 2 * START_ERROR_S
-            )
-            wait_until(lambda: time.monotonic() > in_doubt_until_s)
+            outwait_doubt(LATE_MS / 1000 if is_killed else DOUBT_S)
         finally:
             run.send_signal(signal.SIGCONT)
         wait_until(lambda: run.poll() is not None or len(backups_of(str(store))) == 2)

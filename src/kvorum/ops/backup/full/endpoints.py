@@ -90,7 +90,7 @@ class MemberEndpoints:
 
 
 def _has_member_at(client_urls: Sequence[str], loopback_url: str) -> bool:
-    """Return whether one of the URLs has an address of this machine, and the loopback URL's port."""
+    """Return whether a URL has an address of this machine, and the port of `loopback_url`."""
     own_address = parse_endpoint(loopback_url).address
     for url in client_urls:
         address = parse_endpoint(url).address
