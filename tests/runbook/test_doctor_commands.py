@@ -494,7 +494,6 @@ ADVISING = (
     "datadir/stock_membership.py",
     "ops/doctor/*.py",
     "ops/verify/unpatched_members.py",
-    "ops/upgrade/conversion_space.py",
 )
 
 
