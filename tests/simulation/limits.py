@@ -17,7 +17,7 @@ SHRUNK = {
     "auth.jwt_token.VERIFIED_MAX": (1,),
     "auth.passwords.REMEMBERED_MAX": (1,),
     "auth.store.RIGHTS_MAX": (1, 2),
-    "clock.READ_STEP_S": (0.0,),
+    "runtime.clock.READ_STEP_S": (0.0,),
     "http2.frames.Limits.output_bytes": (20_000,),
     "http2.frames.Limits.stream_buffer_bytes": (100,),
     "lease.lease.MANY_KEYS": (1,),
@@ -76,6 +76,7 @@ SHRUNK = {
     "peer.options.PeerLimits.stream_bytes_max": (2_000,),
     "peer.pool.DIALS_MAX": (1,),
     "peer.pool.IDLE_S": (2.0,),
+    "peer.renewals.BATCH_LEASES_MAX": (1, 2),
     "peer.stream_writer.COLLECTED_BYTES_MAX": (100,),
     "raft.leader.READS_MAX": (1,),
     "raft.readonly.READS_MAX": (2,),
@@ -187,7 +188,7 @@ def draw(rng: Random) -> dict[str, object]:
         limits |= DEPENDENT.get(name, {})
     if rng.random() < 0.85:  # dials and probes that change nothing take much of the CPU
         limits |= {"peer.stream_reader.RETRY_S": 0.5, "peer.prober.INTERVAL_S": 30.0}
-    limits.setdefault("clock.READ_STEP_S", 0.002)  # as outside of pytest
+    limits.setdefault("runtime.clock.READ_STEP_S", 0.002)  # as outside of pytest
     return limits | {"server.maintenance.compactor.ByRevision.poll_interval_s": 1.0}
 
 
