@@ -53,7 +53,7 @@ _INDEX_WITH_CHANGES_ONLY = [
 ]
 # Some faults need the replication of their time: a slow disk held up its leader's proposals and
 # its member's apply.
-_HELD_PROPOSALS = (_NODE, "and raft.tracker.is_singleton", "and self.is_leader()")
+_HELD_PROPOSALS = (_NODE, "if raft.tracker.is_singleton:", "if self.is_leader():")
 _APPLY_AFTER_FSYNC = (_CORE_CONFIG, "apply_unstable=True", "apply_unstable=False")
 PAST_FAULTS = {
     "read-index-retry": [
@@ -141,7 +141,8 @@ PAST_FAULTS = {
             "if self._has_unapplied_change(lease_id)",
             "if self._has_unapplied_change(lease_id) and self._caught_up_s < arrived_s",
         ),
-        (_LEASES, "self._lessor.extend(lease_id)", "pass"),
+        (_LEASES, "self._lessor.extend(lease_id)\n        return", "return"),
+        (_LEASES, "self._lessor.extend(lease_id)\n            if", "pass\n            if"),
         (
             _LEASES,
             "partial(self._renew_later, lease_id, arrived_s, oldest_s)",

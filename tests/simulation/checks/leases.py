@@ -15,6 +15,7 @@ from kvorum.lease import Lessor
 from kvorum.proto import entries
 from kvorum.proto.raftpb import Entry
 from kvorum.server.interfaces.coroutines import Deferred
+from kvorum.server.interfaces.peers import NOT_READY
 from kvorum.server.maintenance.lease_expiry import LeaseManager
 from tests.simulation.checks import quorum
 from tests.simulation.situations import situation
@@ -67,6 +68,8 @@ class Leases:
     def install(self, patches: Patches) -> None:
         renew, send = LeaseManager.renew, LeaseManager._send
         patches.set(LeaseManager, "renew", lambda *given: self._renew(renew, *given))
+        renew_ready = LeaseManager.renew_ready
+        patches.set(LeaseManager, "renew_ready", lambda *given: self._batch(renew_ready, *given))
         patches.set(LeaseManager, "_send", lambda *given: self._send(send, *given))
         patches.set(Lessor, "checkpoint", self._checked(Lessor.checkpoint))
 
@@ -89,6 +92,22 @@ class Leases:
                 self._touch(lease_id)
 
         return Deferred(later)
+
+    async def _batch(self, renew: Any, manager: LeaseManager, lease_ids: list[int]) -> list[int]:
+        machine, arrived_s = self._kernel.thread.process.host, self._kernel.now
+        is_transferred = manager._is_transferred()
+
+        def touch_all() -> None:
+            for lease_id in lease_ids if manager._lessor.is_leader else ():
+                self._touch(lease_id)
+
+        touch_all()
+        ttls = await renew(manager, lease_ids)
+        touch_all()
+        for lease_id, ttl_s in zip(lease_ids, ttls, strict=True):
+            if ttl_s != NOT_READY:
+                self._renewed(machine, lease_id, arrived_s, is_transferred, ttl_s)
+        return ttls
 
     def _touch(self, lease_id: int) -> None:
         if lease_id in self.by_id:
