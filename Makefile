@@ -46,7 +46,7 @@ PYTEST = $(SEEDED) --deadline=300 --dist loadfile --no-loadscope-reorder
 COMPILED_MARKS ?= fast or integration
 # The packages that mypyc compiles, and clusters with stock members.
 COMPILED_TESTS := $(addprefix tests/unit/,client cluster datadir embed http2 mvcc peer proto raft \
-	rpc server storage wal test_histogram.py) tests/smoke \
+	rpc server storage wal base/test_histogram.py) tests/smoke \
 	$(addprefix tests/interop/test_,mixed_clusters.py mixed_auth.py lagging_members.py)
 INTEGRATION_TOOLS := $(VENV)/.interop $(STOCK)/.done .stock/3.5/.done .stock/3.6/.done \
 	.stock/bbolt/.done .stock/kubernetes/.done .stock/helm/.done
