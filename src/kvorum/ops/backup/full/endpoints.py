@@ -12,6 +12,7 @@ from dataclasses import dataclass, replace
 
 from kvorum.client import Client, parse_endpoint
 from kvorum.errors import WireError
+from kvorum.network.resolving import look_up_host, socket_address
 from kvorum.ops.backup.catalog.choice import choose_lineage
 from kvorum.ops.backup.catalog.recent import read_recent
 from kvorum.ops.backup.stores.fanout import to_daemon_thread
@@ -103,10 +104,11 @@ def _has_member_at(client_urls: Sequence[str], loopback_url: str) -> bool:
 
 
 def _is_own_host(host: str) -> bool:
-    with suppress(OSError, UnicodeError):
-        for family, kind, _, _, address in socket.getaddrinfo(host, 0, type=socket.SOCK_DGRAM):
-            with suppress(OSError), socket.socket(family, kind) as probe:
-                probe.bind(address)
+    with suppress(OSError):
+        for address in look_up_host(host).result():
+            family, target = socket_address(address, 0)
+            with suppress(OSError), socket.socket(family, socket.SOCK_DGRAM) as probe:
+                probe.bind(target)
                 return True
     return False
 
