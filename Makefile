@@ -375,7 +375,7 @@ CONDA = rm -rf $(@D) && >/dev/null micromamba create --yes --prefix $(CURDIR)/$(
 	@touch $@
 
 .stock/azurite/.done:
-	npm install --global --prefix $(@D) --ignore-scripts --no-audit azurite@3.37.0
+	npm install --global --prefix $(@D) --ignore-scripts --no-audit azurite@3.38.0
 	@touch $@
 
 # The sysroot decides which glibc the compiled modules need.

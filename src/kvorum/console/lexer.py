@@ -14,7 +14,7 @@ from time import process_time
 from typing import Any, NoReturn
 
 import yaml
-from pygments.lexers import get_lexer_by_name  # type: ignore[import-untyped]
+from pygments import lexers  # type: ignore[import-untyped]
 from pygments.token import string_to_tokentype  # type: ignore[import-untyped]
 
 LEXING_S = 0.5
@@ -23,10 +23,22 @@ DEADLINE_S = 5.0
 """The process exits if a request takes longer, also within one match of a regular expression."""
 TOKENS_MAX = 30_000
 
-_SUFFIXES = {
-    **{name: name for name in ("ini", "json", "lua", "properties", "sql", "toml", "xml", "yaml")},
-    **{"html": "html", "js": "javascript", "py": "python", "sh": "bash", "yml": "yaml"},
+_LEXERS = {
+    "html": "HtmlLexer",
+    "ini": "IniLexer",
+    "js": "JavascriptLexer",
+    "json": "JsonLexer",
+    "lua": "LuaLexer",
+    "properties": "PropertiesLexer",
+    "py": "PythonLexer",
+    "sh": "BashLexer",
+    "sql": "SqlLexer",
+    "toml": "TOMLLexer",
+    "xml": "XmlLexer",
+    "yaml": "YamlLexer",
+    "yml": "YamlLexer",
 }
+"""By file suffix. Pygments 2 and 3 have no lookup by alias in common that is not deprecated."""
 _KINDS = [
     (string_to_tokentype(name), kind)
     for kind, names in {
@@ -42,10 +54,11 @@ _KINDS = [
 
 def tokens(text: str, language: str, key: str) -> list[tuple[str, int]]:
     """Return runs of a kind, with their length in UTF-16 units. They may end before the text."""
-    language = language or _SUFFIXES.get(PurePosixPath(key).suffix[1:].lower()) or _guess(text)
+    suffix = PurePosixPath(key).suffix[1:].lower()
+    language = language or (suffix if suffix in _LEXERS else _guess(text))
     if not language:
         return []
-    lexer = get_lexer_by_name(language)
+    lexer = getattr(lexers, _LEXERS[language])()
     runs: list[tuple[str, int]] = []
     until_s = process_time() + LEXING_S
     for _, token, part in lexer.get_tokens_unprocessed(text):
