@@ -6,6 +6,7 @@ import signal
 import time
 from contextlib import ExitStack
 from itertools import permutations
+from pathlib import Path
 
 import pytest
 
@@ -295,6 +296,14 @@ def test_copy_that_backs_up_first_does_not_lock_out_the_restarted_original(tmp_p
     assert (restore.returncode, "--lineage" in restore.stderr) == (WRONG_USE, True)
 
 
+def unread_bytes(server):
+    """Return the most that a client of the server has received, and not read."""
+    sockets = map(str.split, Path("/proc/net/tcp").read_text().splitlines()[1:])
+    port = f":{server.client_port:04X}"
+    queues = [queue for _, _, remote, _, queue, *_ in sockets if remote.endswith(port)]
+    return max((int(queue.partition(":")[2], 16) for queue in queues), default=0)
+
+
 @pytest.mark.extended
 @pytest.mark.parametrize("is_killed", [False, True], ids=["runs on", "is killed"])
 def test_service_does_not_take_its_own_late_changes_for_a_twin(tmp_path, is_killed):
@@ -311,8 +320,10 @@ def test_service_does_not_take_its_own_late_changes_for_a_twin(tmp_path, is_kill
         wait_until(lambda: newest_of(str(store)) == revision)
         run.send_signal(signal.SIGSTOP)
         try:
-            for _ in range(5):  # they wait in the socket, and get the time of their arrival
-                put(server.target)
+            with Calls(server.target) as calls:
+                for _ in range(5):  # they wait in the socket, and get the time of their arrival
+                    calls.put(b"key", bytes(4000))
+            wait_until(lambda: unread_bytes(server) >= 5 * 4000, "the member has sent its batch")
             server.kill9()
             shutil.rmtree(server.data_dir)
             server.restart()
@@ -325,7 +336,7 @@ def test_service_does_not_take_its_own_late_changes_for_a_twin(tmp_path, is_kill
             run.terminate()
             run.wait()
             old, new = backups_of(str(store))
-            assert old.newest > revision + 1
+            assert old.newest == revision + 5
             shutil.rmtree(store / new.directory)  # as if it had not got that far
             done = kvorum("backup", "--once", f"--store={store}", f"--endpoints={server.target}")
             assert done.returncode == DONE, done.stderr
