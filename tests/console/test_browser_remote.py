@@ -230,4 +230,4 @@ def test_login_without_a_quorum_is_not_called_unreachable(tab: Tab) -> None:
             cluster.members[0].wait_log("deleted a simple token")
             tab.open(console, "cluster")
             tab.sees("#health", "No quorum, or slow")
-            tab.sees(".alert", "Logging in needs a quorum")
+            tab.sees(".alert", "The header shows the cluster's health")

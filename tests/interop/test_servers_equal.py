@@ -14,6 +14,7 @@ from pathlib import Path
 
 import pytest
 
+from kvorum.runtime import clock
 from tests.interop.etcdctl_runner import SAME_IDENTITY, Outcome, assert_same, run_script
 from tests.interop.etcdctl_table import SCRIPTS, Script, in_integration
 from tests.support.commands import OURS
@@ -39,7 +40,7 @@ def _environment_for(script: Script) -> Iterator[dict[str, str]]:
         yield {}
         return
     with tempfile.TemporaryDirectory() as hooks:
-        hook = "from kvorum import clock\nclock.READ_STEP_S = float('inf')\n"
+        hook = f"import {clock.__name__} as clock\nclock.READ_STEP_S = float('inf')\n"
         Path(hooks, "sitecustomize.py").write_text(hook)
         yield {"PYTHONPATH": os.pathsep.join([hooks, server_environment()["PYTHONPATH"]])}
 
