@@ -83,6 +83,10 @@ class Template:
                 socket.send_fds(self._socket, [_SIZE.pack(len(data))], files)
                 self._socket.sendall(data)
                 (pid,) = _SIZE.unpack(_read_exactly(self._socket, _SIZE.size))
+            except BaseException:  # such as a test's deadline; the next call would get this reply
+                self._socket.close()
+                self._socket = None
+                raise
             finally:
                 self._prctl(_PR_SET_CHILD_SUBREAPER, 0, 0, 0, 0)
         return int(pid)
