@@ -62,12 +62,12 @@ async def race[T](slow: Awaitable[T], others: Awaitable[T]) -> T:
             running = [task for task in tasks if not task.done()]
             await asyncio.wait(running, return_when=asyncio.FIRST_COMPLETED)
             errors = {task: task.exception() for task in tasks if task.done()}
-            for task in sorted(errors, key=lambda task: errors[task] is not None):
+            for task in sorted(errors, key=lambda task: errors[task] is not None):  # success first
                 error = errors[task]
                 if not isinstance(error, WireError) or kind_of(error) is Kind.FINAL:
                     return task.result()
             if len(errors) == len(tasks):
-                # The others may not have connected, but the request was sent.
+                # Prefer the timeout of `slow`: the others' error may say that nothing was sent.
                 is_late = isinstance(errors[tasks[0]], DeadlineExceededError)
                 return tasks[0 if is_late else 1].result()
     finally:

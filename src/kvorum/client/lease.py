@@ -143,6 +143,7 @@ class Leases(Service):
     async def _renew(
         self, lease_id: int, retry: Retry, patience_s: float
     ) -> LeaseKeepAliveResponse:
+        """Renew with retries. After `patience_s` of silence, also try the next endpoint."""
         transport, ring = self._transport, self._transport.ring
         while True:
             endpoint = ring.current
@@ -200,7 +201,7 @@ class LeaseRevoker:
                 await self._revoke(lease_id, ttl_s)
         finally:
             self._calls_count -= 1
-            if not self._calls_count:
+            if not self._calls_count:  # take back the added slots
                 self._slots = asyncio.Semaphore(FIRST_SLOTS)
 
     async def _revoke(self, lease_id: int, ttl_s: int) -> None:
@@ -224,7 +225,7 @@ class LeaseRevoker:
         self._revoked_at_s = monotonic()
         self._patience.on_response()
         if self._calls_count:
-            self._slots.release()
+            self._slots.release()  # without an acquire, which adds a slot: see `FIRST_SLOTS`
 
     async def _repeat_while_closing(self, lease_id: int) -> None:
         """Repeat the request: one that reaches a hung member or leader gets no response in time."""
@@ -240,6 +241,7 @@ class LeaseRevoker:
         _log.warning(_NO_QUORUM, lease_id)
 
     async def _try_each_member(self, lease_id: int, ttl_s: int) -> None:
+        """Try the endpoints in turn. Defer the lease if all reject it, or the time is up."""
         transport = self._transport
         ring, options, backoff = transport.ring, transport.options, transport.backoff()
         round_s = len(ring) * max(options.dial_timeout_s, options.read_attempt_s)

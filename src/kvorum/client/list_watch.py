@@ -27,8 +27,6 @@ class ListWatch[VersionT: Version]:
     the cluster was restored.
 
     Args:
-        client: The client to read with.
-        keys: The range.
         keep: Returns what to keep of a key. That must differ for different values.
         on_list: Called after each list.
         prev_kv: Whether events have the previous value.
@@ -141,6 +139,7 @@ class ListWatch[VersionT: Version]:
         return task
 
     async def _recover(self, failure: WireError | None) -> None:
+        """Resume the watch after a transient `failure`, and otherwise list again, with retries."""
         await stop(self._cancel_check())
         may_resume = False
         if (ended := self.watcher) is not None:
@@ -148,7 +147,7 @@ class ListWatch[VersionT: Version]:
             if failure is not None and is_transient(failure):
                 self.revision, may_resume = ended.next_revision - 1, True
             if ended.first_response is not None and not ended.compact_revision:
-                self._backoff.reset()
+                self._backoff.reset()  # the last watcher has worked
         while True:
             if failure is not None:
                 self._backoff.report(f"the watch of {self._keys[0]!r}", failure)

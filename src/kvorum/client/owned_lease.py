@@ -14,12 +14,7 @@ class OwnedLease:
     """A lease that this client grants, renews and revokes. Creating it sends the grant.
 
     The grant runs in a task of its own. If the caller is cancelled meanwhile, the response still
-    tells us which lease to revoke.
-
-    Args:
-        client: The client.
-        ttl_s: The TTL.
-        timeout_s: Returns the timeout of the next request.
+    tells us which lease to revoke. `timeout_s` returns the timeout of the next request.
     """
 
     def __init__(self, client: Client, ttl_s: int, timeout_s: Callable[[], float | None]) -> None:

@@ -88,7 +88,7 @@ class WatchStream:
         self._outgoing = asyncio.Event()
         self._task: asyncio.Task[None] | None = None
         self._is_healthy = True
-        """False from a stream failure until the next watch is created."""
+        """False from a stream failure until a member that has a leader creates a watch."""
         self._renewals_count = 0
         """Streams reopened for a new token since a watch was last created."""
         self._no_leader_count = 0
@@ -111,7 +111,6 @@ class WatchStream:
     # Called by Client and Watcher
 
     def watch(self, request: WatchCreateRequest) -> Watcher:
-        """Start a watch."""
         watcher = Watcher(self, request)
         self.add(watcher)
         return watcher
@@ -247,7 +246,7 @@ class WatchStream:
 
     async def _read(self, stream: _Stream) -> None:
         while self._needed:
-            self._is_receiving = True
+            self._is_receiving = True  # only then is a silence the member's, not the reader's own
             response = await stream.receive()
             self._is_receiving = False
             if not response.created:
@@ -281,7 +280,7 @@ class WatchStream:
             if self._is_creating:
                 return None
             request_id = self._outbox[0].create_request.watch_id
-            # The last one is sent even if cancelled: only a response lets the reader end.
+            # Cancelled watchers are dropped, except the last: only a response ends the reader.
             if not self._pending[request_id].is_done or len(self._pending) == 1:
                 self._is_creating = not self._takes_ids
                 break
@@ -299,6 +298,8 @@ class WatchStream:
             self._outgoing.clear()
             patience_s = self._transport.options.read_attempt_s * 2**self._ignored_count
             patience_s *= SAME_ENDPOINT_FACTOR if len(self._transport.ring) == 1 else 1
+            # `due_s` is the deadline for the next "created" response, and restarts after each one.
+            # If it passes while other data arrives, or while the reader is busy, it restarts too.
             if not self._pending:
                 due_s = None
             elif due_s is None or self._has_created or loop.time() >= due_s:
@@ -431,6 +432,7 @@ class WatchStream:
         for watcher in self._running.values():
             shown = response
             if not progress.includes(watcher, response.header.revision):
+                # The response may predate this watch, so show no revision that it has not reached.
                 shown = WatchResponse(header=response.header, watch_id=PROGRESS_FOR_ALL)
                 shown.header.revision = min(shown.header.revision, watcher.next_revision - 1)
             elif progress.is_reliable:
@@ -440,7 +442,7 @@ class WatchStream:
 
     def _on_created(self, watcher: Watcher, response: WatchResponse) -> None:
         self._is_healthy = self._asks_for_leader
-        self._has_created, self._ignored_count = True, 0
+        self._has_created, self._ignored_count = True, 0  # restarts the deadline in `_write`
         self._renewals_count = self._no_leader_count = 0
         self._member_id = response.header.member_id
         if response.canceled:

@@ -51,8 +51,6 @@ class BlockingConnection:
 
     Args:
         endpoint: The endpoint as the user wrote it.
-        authority: The value of `:authority`.
-        receive_bytes_max: The limit of a response.
         keepalive_s: The silence after which a waiting call pings, and the timeout of the ping.
     """
 
@@ -71,6 +69,7 @@ class BlockingConnection:
         self.ping_after_s = max(keepalive_s[0], KEEPALIVE_TIME_S_MIN)
         self._ping_timeout_s = keepalive_s[1]
         self._pinged_s: float | None = None
+        """When the unanswered ping was sent. Any data that is read clears it."""
         self._tls: _Tls | None = None
         self._unsent = bytearray()
         self._process = process_key()
@@ -156,6 +155,7 @@ class BlockingConnection:
         """
         is_secure = self._tls is not None
         headers = request_headers(self._authority, is_secure, path, metadata, timeout_s)
+        # There is no timer here, so the delayed ACK of a bandwidth ping leaves with a request.
         if self.received_s - self._acknowledged_s > PING_ACK_DELAY_S:
             self._acknowledged_s = self.received_s
             self.http2.send_ping_ack()
@@ -163,8 +163,8 @@ class BlockingConnection:
         try:
             return call.wait(_NEVER if patience_s is None else patience_s)
         except WireError:
-            CallState.cancel(call)
-            self._write()  # the reset
+            CallState.cancel(call)  # only the stream: `_Call.cancel` would close the connection
+            self._write()  # sends the RST_STREAM
             raise
 
     def wait(self, end_s: float) -> None:
@@ -201,6 +201,7 @@ class BlockingConnection:
         self._read()
 
     def _select(self, end_s: float, *, is_writing: bool) -> bool:
+        """Wait until `end_s` at most, and return whether the socket is ready or has failed."""
         sock, wait_s = self._sock, max(0.0, min(end_s - monotonic(), _WAIT_S_MAX))
         # Not epoll or kqueue, whose state a forked child would share.
         if sys.platform != "win32" and hasattr(select, "poll"):  # eventlet removes it
@@ -209,6 +210,8 @@ class BlockingConnection:
             has_event = bool(poll.poll(wait_s * 1000))
         else:  # on Windows, a failed connect is an exceptional condition
             has_event = any(select.select([sock], [sock] if is_writing else [], [sock], wait_s))
+        # A signal handler or another greenlet may have forked during the wait. The child must not
+        # use its parent's socket, so there the call below raises, or blocks for ever.
         if process_key() != self._process:
             leave_inherited_wait()
         return has_event
@@ -230,7 +233,7 @@ class BlockingConnection:
             if len(unsent) > UNSENT_BYTES_MAX:
                 http2.lost("the server does not read")
         except OSError as error:
-            self.can_call()  # the server may have responded before it closed
+            self.can_call()  # reads a response that the server may have sent before it closed
             self._lose(error)
 
     def _read(self) -> bool:

@@ -68,6 +68,7 @@ class Connection(asyncio.Protocol):
         self._options = options
         self._transport: asyncio.Transport | None = None
         self._is_paused = self._is_flush_scheduled = self._awaits_reply = False
+        """`_awaits_reply`: nothing has arrived since the last request, which may have timed out."""
         self._received_s = monotonic()  # uvloop's clock stands still while the loop is blocked
         self._dialed_s = self._caught_up_s = self._received_s
         self.greeted_s = inf
@@ -186,7 +187,7 @@ class Connection(asyncio.Protocol):
 
     def _flush(self) -> None:
         http2, transport = self.http2, self._transport
-        self._is_flush_scheduled = True
+        self._is_flush_scheduled = True  # so that the output of `refill` schedules no second one
         while transport is not None and not transport.is_closing():
             if not self._is_paused:
                 http2.refill()
@@ -205,15 +206,15 @@ class Connection(asyncio.Protocol):
         """Wake as many waiters as can proceed, oldest first."""
         http2, waiters = self.http2, self._waiters
         if http2.is_draining:
-            count = len(waiters)
+            wakes_left = len(waiters)
         else:
-            count = http2.streams_max - len(http2.streams) if http2.has_preface else 0
-        while waiters and count > 0:
+            wakes_left = http2.streams_max - len(http2.streams) if http2.has_preface else 0
+        while waiters and wakes_left > 0:
             waiter = next(iter(waiters))
             del waiters[waiter]
             if not waiter.done():
                 waiter.set_result(None)
-                count -= 1
+                wakes_left -= 1
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         self._transport = cast("asyncio.Transport", transport)

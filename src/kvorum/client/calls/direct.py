@@ -39,8 +39,7 @@ class DirectCalls:
     """Stands in for `transport` in unary calls. `unary` blocks, and never suspends.
 
     Args:
-        transport: The transport.
-        loop: Its event loop.
+        loop: The transport's event loop.
         run: Runs a coroutine function on that loop, and waits for its result.
     """
 
@@ -104,6 +103,7 @@ class DirectCalls:
     def _attempt[RequestT: Message, ResponseT: Message](
         self, method: Method[RequestT, ResponseT], request: RequestT, deadline: Deadline
     ) -> ResponseT | FirstAttempt:
+        """Return the response, or else the attempt from which the loop must go on."""
         transport, options = self._transport, self.options
         endpoint = transport.balancer.choose(self._loop, transport.ring.next())
         token, message = transport.cached_token, request.SerializeToString()
@@ -122,7 +122,7 @@ class DirectCalls:
         except WireError as error:
             return FirstAttempt(endpoint, error, token)
         except SilenceError as silence:
-            self._connections.pop(endpoint.text, None)
+            self._connections.pop(endpoint.text, None)  # the silent call owns it now
             return FirstAttempt(endpoint, silence, token)
         except BaseException:  # such as KeyboardInterrupt, which may have split a frame
             if (interrupted := self._connections.get(endpoint.text)) is not None:
@@ -130,14 +130,15 @@ class DirectCalls:
             raise
 
     def _connection_to(self, endpoint: Endpoint) -> BlockingConnection | None:
-        used_s, self._used_s = self._used_s, monotonic()
+        """Return a connection that is ready. Without one, count the call towards a dial."""
+        before_s, self._used_s = self._used_s, monotonic()
         if (connection := self._connections.get(endpoint.text)) is not None:
             if not connection.http2.has_preface:
                 return self._continue_dial(endpoint, connection)
             if connection.can_call():
                 return connection
             self._drop(connection)
-        self._calls_count = self._calls_count + 1 if self._used_s - used_s < IDLE_S else 1
+        self._calls_count = self._calls_count + 1 if self._used_s - before_s < IDLE_S else 1
         if self._calls_count > CALLS_BEFORE_DIAL:
             self._start_dial(endpoint)
         return None

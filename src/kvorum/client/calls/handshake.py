@@ -75,7 +75,7 @@ class VerifyingSession:
             if self._outgoing.pending and not self.chain and (chain := self._read_chain()):
                 self._accept(chain)
             raise
-        if self._verify_chain is not None or not self.chain:
+        if self._verify_chain is not None or not self.chain:  # not accepted in an earlier step
             self._accept(self._read_chain())
 
     def _accept(self, chain: list[bytes]) -> None:
@@ -84,7 +84,7 @@ class VerifyingSession:
             if self._verify_chain is not None:
                 self._verify_chain(chain, self._host)
         except BaseException as error:
-            self._outgoing.read()
+            self._outgoing.read()  # discards what we would have sent, such as our certificate
             if not isinstance(error, PermissionError):
                 raise
             rejection = ssl.SSLCertVerificationError(ssl.SSL_ERROR_SSL, f"x509: {error}")

@@ -131,8 +131,8 @@ class Backoff:
 class Retry:
     """The retry state of one request.
 
-    `is_read` means that it may be applied twice. With `seeks_leader`, "no leader" is the answer to
-    the client's own question, so it is retried until the deadline.
+    `is_read` means that it may be applied twice. With `seeks_leader`, the client itself has asked
+    members without a leader to refuse, so "no leader" is retried until the deadline.
     """
 
     __slots__ = (

@@ -88,6 +88,5 @@ class Stream[RequestT: Message, ResponseT: Message]:
             self._tokens.on_silence(self.token, self._call.connection)
 
     def cancel(self) -> None:
-        """Cancel the RPC."""
         self.on_overdue()
         self._call.cancel()

@@ -210,6 +210,7 @@ class Transport:
                     self._report_failure(method, target, raised or error)
             if raised is not None:
                 raise raised
+        # The attempt is silent but still runs. Race it against new ones, with longer patience.
         ring.failed(target)
         again = partial(self.unary, method, request, report=False, silent_count=silent_count + 1)
         others = again(timeout_s=deadline.left_s(), endpoint=endpoint, search_s=search.left_s())
@@ -245,12 +246,12 @@ class Transport:
         if not (method.is_read or method.is_repeatable):
             return None
         patience_s = self.options.read_attempt_s
-        if (count := len(ring)) == 1:
+        if (ring_size := len(ring)) == 1:
             if left_s is not None or not (method is RANGE or method.is_repeatable):
                 return None
             patience_s *= SAME_ENDPOINT_FACTOR  # nothing else would end a lock's or a cache's wait
-        if method is LEASE_REVOKE and left_s is not None and silent_count < count - 1:
-            return min(patience_s, left_s / (count - silent_count))  # every member gets a turn
+        if method is LEASE_REVOKE and left_s is not None and silent_count < ring_size - 1:
+            return min(patience_s, left_s / (ring_size - silent_count))  # every member gets a turn
         return patience_s * 2.0**silent_count
 
     def retry(
