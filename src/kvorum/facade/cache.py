@@ -35,7 +35,7 @@ class AsyncCache[T: str | bytes = str](Resource, Mapping[T, T]):
         self._timeout_s = timeout_s if timeout_s is DEFAULT else checked_timeout(timeout_s)
         self._source = PrefixCache(context.client, self._prefix)
         self._values: dict[bytes, T | None] = {}
-        self._count = 0
+        self._count = 0  # not `len(_values)`, which counts deleted keys during `_apply`
         self._error: Exception | None = None
         check_callback(callback)
         self._callback = callback

@@ -118,6 +118,8 @@ class AsyncElection(AsyncLock):
     async def _serve[R](self, claim: Claim, lead: Callable[[AsyncHold], Awaitable[R]]) -> R | None:
         """Call `lead`, again after each transient error. Raise why the term must end early."""
         pause_s_max = min(RETRY_PAUSE_S_MAX, self._ttl_s / 4)
+        # `failing_s` adds up the failed calls and the pauses since `lead` last worked. At half the
+        # TTL the error is raised, so that another candidate gets a turn.
         recovery, failing_s = None, 0.0
         while True:
             hold, began_s = AsyncHold(self._context, claim), monotonic()
@@ -146,7 +148,7 @@ class AsyncElection(AsyncLock):
             began_s = monotonic()
             await self._unless_stopped(partial(recovery.pause, problem))
             failing_s += monotonic() - began_s
-            # This wait lasts as long as an outage does, which so is not counted against `lead`.
+            # This wait lasts as long as an outage, and is not counted in `failing_s`.
             if await self._unless_stopped(claim.wait_confirmed) is False:
                 raise LockLostError
 
@@ -185,14 +187,14 @@ async def _cancel_after_loss[R](lead: Callable[[AsyncHold], Awaitable[R]], hold:
 def _leaves(error: BaseException) -> Iterator[BaseException]:
     """Yield `error`, or each error of a task group."""
     if isinstance(error, BaseExceptionGroup):
-        for one in error.exceptions:
-            yield from _leaves(one)
+        for inner in error.exceptions:
+            yield from _leaves(inner)
     else:
         yield error
 
 
 def _is_all(error: Exception, kinds: tuple[type[Exception], ...]) -> bool:
-    return all(isinstance(one, kinds) for one in _leaves(error))
+    return all(isinstance(leaf, kinds) for leaf in _leaves(error))
 
 
 def _describe(error: Exception) -> str:

@@ -241,7 +241,7 @@ def range_feed[T: str | bytes](
 
 
 async def _wait_created(client: Client, watcher: Watcher, timeout_s: float | None) -> None:
-    """Wait for the start of a watch. The time in which those before it start does not count."""
+    """Wait for the start of a watch. The timeout restarts whenever another one starts."""
     since_s = asyncio.get_running_loop().time()
     while True:
         try:

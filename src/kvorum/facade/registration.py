@@ -146,7 +146,7 @@ class AsyncRegistration(Resource):
         recovery, problem = Recovery(f"{self._key!r} will be registered again"), ""
         while not self._has_ended:
             try:
-                if problem:
+                if problem:  # in every round but the first
                     await self._restore()
                 with recovery.working():
                     await self._wait_lost()
@@ -186,13 +186,13 @@ class AsyncRegistration(Resource):
         """Give the key our value and lease, or return False if it is another writer's."""
         key, kv, lease_id = self._key, self._client.kv, self._started(self._keep_alive).lease_id
         while True:
-            found = next(iter((await kv.get(key)).kvs), KeyValue())
+            stored = next(iter((await kv.get(key)).kvs), KeyValue())
             self._client._patience.on_response()
-            if found.mod_revision and not self._is_ours(found):
+            if stored.mod_revision and not self._is_ours(stored):
                 return False
-            self._follow(found)
-            revision, value = found.mod_revision, self._value
-            if self._is_pending or (found.lease, found.value) != (lease_id, value):
+            self._follow(stored)
+            revision, value = stored.mod_revision, self._value
+            if self._is_pending or (stored.lease, stored.value) != (lease_id, value):
                 # The comparison also keeps a delayed write from undoing a later one.
                 txn = kv.txn().when(compare_mod(key, "=", revision))
                 response = await txn.then(op_put(key, value, lease=lease_id)).commit()
@@ -217,7 +217,7 @@ class AsyncRegistration(Resource):
                 self._follow(kv)
 
     async def _wait_lost(self) -> None:
-        """Wait until the key must be restored.
+        """Wait until the key is missing or on a lost lease. Meanwhile write pending updates.
 
         Raises:
             SessionExpiredError: The lease has ended.
