@@ -45,7 +45,7 @@ class RejectedError(PermissionError):
 
 def plain_record(alert: Alert) -> bytes:
     """Return an alert for TLS 1.2, before our ChangeCipherSpec."""
-    return b"\x15\x03\x03\x00\x02" + bytes((_FATAL, alert))
+    return b"\x15\x03\x03\x00\x02" + bytes((_FATAL, alert))  # type alert, version, length 2
 
 
 class TrafficKey:
@@ -54,7 +54,7 @@ class TrafficKey:
     def __init__(self, cipher_suite: str, secret: bytes) -> None:
         def derive(label: bytes, size: int) -> bytes:
             digest = hashes.SHA384() if cipher_suite.endswith("SHA384") else hashes.SHA256()
-            info = bytes((0, size, len(label))) + label + b"\0"
+            info = bytes((0, size, len(label))) + label + b"\0"  # HkdfLabel, without a context
             return HKDFExpand(digest, size, info).derive(secret)
 
         key = derive(b"tls13 key", 16 if "AES_128" in cipher_suite else 32)
@@ -71,7 +71,7 @@ class TrafficKey:
     def alert_record(self, alert: Alert) -> bytes:
         """Return an alert as the first record."""
         header = b"\x17\x03\x03\x00\x13"  # 3 bytes of content and 16 of the tag
-        content = bytes((_FATAL, alert, 0x15))
+        content = bytes((_FATAL, alert, 0x15))  # the true record type, alert, comes last
         return header + self._cipher.encrypt(self._iv.to_bytes(12), content, header)
 
 

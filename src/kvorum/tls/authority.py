@@ -238,7 +238,7 @@ class Authority:
         named = [Copy(self.read_own(path), path, path.name) for path in paths]
         dates, now = self.revocations(), datetime.now(UTC)
         revoked, others = self._find_covered(named, dates) if named else ({}, {})
-        dates = {cert.serial_number: now for cert in revoked} | dates
+        dates = {cert.serial_number: now for cert in revoked} | dates  # an earlier date stays
         self._record(dates)
         self._write_crl(dates)
         spared = {

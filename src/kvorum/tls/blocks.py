@@ -94,9 +94,7 @@ def certificates_pem(certificates: Iterable[bytes]) -> bytes:
 def read_certificates(path: str | Path, *, any_label: bool = False) -> list[bytes]:
     """Return the certificates in a PEM file as DER.
 
-    Args:
-        path: The file.
-        any_label: Accept certificates with any PEM label, as etcd does in a CA file.
+    `any_label` accepts them under any PEM label, as etcd does in a CA file.
 
     Raises:
         ConfigError: The file is unreadable or has no certificate.
@@ -114,9 +112,7 @@ def read_certificates(path: str | Path, *, any_label: bool = False) -> list[byte
 def read_private_key(path: str | Path, *, any_label: bool = False) -> Block:
     """Return the first private key in a file, with the label that matches its encoding.
 
-    Args:
-        path: The file.
-        any_label: Accept a key with any PEM label, as etcd does for JWTs.
+    `any_label` accepts it under any PEM label, as etcd does for JWTs.
 
     Raises:
         ConfigError: The file is unreadable, has no key, or the key is encrypted.
@@ -150,7 +146,7 @@ def system_certificates() -> list[bytes]:
     """Return the CAs of the system's bundle and of every file in its CA directories."""
     bundle = os.environ.get("SSL_CERT_FILE")
     paths = [path for path in ([bundle] if bundle else _SYSTEM_FILES) if os.access(path, os.R_OK)]
-    del paths[1:]
+    del paths[1:]  # only the first bundle counts
     for directory in (os.environ.get("SSL_CERT_DIR") or _SYSTEM_DIRECTORIES).split(":"):
         with suppress(OSError):
             paths += [entry.path for entry in os.scandir(directory) if entry.is_file()]

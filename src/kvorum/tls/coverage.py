@@ -28,7 +28,7 @@ class Revocation(NamedTuple):
 def find_covered(
     named: Sequence[Copy], current: Sequence[Copy], history: Sequence[Copy], listed: Container[int]
 ) -> Revocation:
-    """Apply the rule.
+    """Return what revoking `named` covers by the rule above, and what it spares.
 
     Args:
         named: The files that the operator has named.
@@ -39,16 +39,16 @@ def find_covered(
     Raises:
         ConfigError: A current file that was not named has the key of a named one.
     """
-    keys = [one.cert.public_key() for one in named]
+    named_keys = [one.cert.public_key() for one in named]
     paths = {one.path.resolve() for one in named}
     named_files = {(one.cert, one.file_name) for one in current if one.path.resolve() in paths}
     named_current = {cert for cert, _ in named_files}
-    kept = [
+    in_use = [
         one
         for one in current
         if one.cert not in named_current and one.cert.serial_number not in listed
     ]
-    if sharing := [str(one.path) for one in kept if one.cert.public_key() in keys]:
+    if sharing := [str(one.path) for one in in_use if one.cert.public_key() in named_keys]:
         raise ConfigError(
             f"nothing was revoked, because the same key is still in {', '.join(sharing)}. Name "
             "that too, or first give it a new key with `kvorum pki renew --new-key`"
@@ -61,11 +61,11 @@ def find_covered(
         for origin in [copy for copy in history if copy.cert == one.cert]
         or [one, *(copy for copy in current if copy.cert == one.cert)]
     ]
-    kept_certs = {one.cert for one in kept}
+    in_use_certs = {one.cert for one in in_use}
 
     def is_covered(one: Copy) -> bool:
-        return one.cert not in kept_certs and (
-            one.cert.public_key() in keys
+        return one.cert not in in_use_certs and (
+            one.cert.public_key() in named_keys
             or any(
                 # A renamed copy in the CA's directory is not the latest of its original name.
                 _precedes(one, origin, (origin.cert, origin.file_name) in named_files)
@@ -82,6 +82,10 @@ def find_covered(
 
 
 def _precedes(one: Copy, named: Copy, is_named_current: bool) -> bool:
+    """Return whether `one` was issued before `named`, with the same file name and subject.
+
+    Without both generations, a current file is the latest of its name; otherwise the dates decide.
+    """
     if (one.file_name, one.cert.subject) != (named.file_name, named.cert.subject):
         return False
     if one.generation and named.generation:

@@ -66,7 +66,7 @@ def split(data: bytes, limit: int | None = None) -> list[Element]:
             raise ValueError("it has too many fields")
         tag, size = data[end : end + 2]
         start = end + 2
-        if size & _LONG_FORM:
+        if size & _LONG_FORM:  # the other bits count the bytes of the length
             start += size ^ _LONG_FORM
             size = int.from_bytes(data[end + 2 : start])
             if size < _LONG_FORM or not data[end + 2]:
@@ -97,7 +97,7 @@ def dotted(oid: Element) -> str:
         if not byte & 0x80:
             arcs.append(arc)
             arc = 0
-    both, *rest = arcs
+    both, *rest = arcs  # the first two arcs are encoded as one: 40 * first + second
     first = min(both // 40, 2)
     return ".".join(map(str, (first, both - 40 * first, *rest)))
 
@@ -220,4 +220,5 @@ def _time(element: Element) -> datetime:
     time = datetime.fromisoformat(f"{text[:8]}T{text[8:]}")
     if time.tzinfo is None:
         raise ValueError("a time has no zone")
+    # In the first and the last year, a conversion could leave the range of `datetime`.
     return time.replace(tzinfo=UTC) if time.year in {1, 9999} else time.astimezone(UTC)

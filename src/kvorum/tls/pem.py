@@ -117,7 +117,7 @@ def read_crl(path: Path) -> list[CrlEntry]:
     content = read_file(path)
     lists = [block.content for block in decode(content) if block.label == "X509 CRL"]
     last_line = content.rpartition(b"\n")[2]
-    is_cut = lists and last_line and _CRL_BEGIN.startswith(last_line)
+    is_cut = lists and last_line and _CRL_BEGIN.startswith(last_line)  # inside a BEGIN line
     if is_cut or not len(lists) == content.count(_CRL_BEGIN) == content.count(_CRL_END):
         raise ConfigError(f"{path}: not a valid CRL: a PEM block is malformed")
     try:

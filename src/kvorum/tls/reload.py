@@ -29,7 +29,6 @@ class Reloaded[T]:
     Args:
         paths: The files. Empty paths are ignored.
         make: Builds the value. Its errors must name the file.
-        log: Receives reload messages.
         consequence: What invalid files lead to, for the warning.
 
     Raises:
@@ -73,6 +72,7 @@ class Reloaded[T]:
             return self._value, self._error
 
     def _renew(self, stamps: Stamps) -> None:
+        """Rebuild the value if the contents differ. Until `_stamps` is set, each use comes here."""
         previous, self._contents, self._stamps = self._contents, None, None
         try:
             self._contents = contents = self._read()

@@ -62,6 +62,8 @@ class Screen:
         Raises:
             RejectedError: A limit is exceeded.
         """
+        # `start` is the offset of the next record, and OpenSSL already has `data[:given]`. A
+        # record begins with its type (1 byte), its version (2) and the length of its body (2).
         start, given, data = 0, len(self._partial), self._partial + data
         while not self._is_done:
             body = start + _RECORD_HEAD
@@ -120,6 +122,11 @@ class Screen:
 
 
 def _read_chain(message: bytes, *, is_tls13: bool) -> list[bytes]:
+    """Return the certificates of a Certificate message, after checking their keys.
+
+    The list and each certificate follow a 3-byte length. TLS 1.3 adds a context before the list,
+    with a 1-byte length, and extensions after each certificate, with a 2-byte length.
+    """
     chain: list[bytes] = []
     start = 3 + (1 + int.from_bytes(message[:1]) if is_tls13 else 0)
     while start < len(message):

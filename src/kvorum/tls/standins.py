@@ -77,6 +77,7 @@ def validate(path: Sequence[Cert], now: datetime) -> None:
 
 
 def _standin(path: Sequence[Cert], depth: int) -> crypto.X509:
+    """Build the stand-in of `path[depth]`, named after its depth. The leaf has depth 0."""
     cert = path[depth]
     if not depth or cert is not path[-1]:
         _check_names(cert)

@@ -62,8 +62,10 @@ class Trust:
         it often shares the number 1 with its first leaf.
         """
         *below, top = path
-        twins = [ca for ca in self._by_name.get(top.subject, ()) if ca.public_key == top.public_key]
-        cas = twins or [top]
+        reissues = [
+            ca for ca in self._by_name.get(top.subject, ()) if ca.public_key == top.public_key
+        ]
+        cas = reissues or [top]
         while cas := [ca for ca in cas if ca.subject != ca.issuer and ca not in below]:
             below.append(max(cas, key=lambda ca: (ca.valid_from, ca.valid_until)))
             cas = self.issuers(below[-1])
@@ -89,11 +91,11 @@ class Trust:
         """Like `verify`, but an expired leaf does not hide that its CA is unknown."""
         search, rejection = _Search(chain), None
         for path in [[decoded(chain[0])]] if chain[0] in self else search.paths(self._by_name):
-            found = _rejection(path, usage, now)
-            if found is None:
+            problem = _rejection(path, usage, now)
+            if problem is None:
                 return path
             if rejection is None or rejection.alert is Alert.EXPIRED_CERTIFICATE:
-                rejection = found  # an expired CA that has been renewed is not the cause
+                rejection = problem  # an expired CA that has been renewed is not the cause
         rejection = rejection or search.rejection
         raise rejection or RejectedError(self._unknown_issuer(chain), Alert.UNKNOWN_CA)
 
@@ -134,6 +136,7 @@ class _Search:
             yield from self._extend([decoded(self._leaf)], count(1))
 
     def _descend(self, ca: Cert) -> None:
+        """Record `ca` as a signer of what it has signed, and go on from each new intermediate."""
         for cert in self._by_issuer.get(ca.subject, ()):
             if cert.der == ca.der or not self._has_signed(ca, cert):
                 continue
@@ -147,6 +150,7 @@ class _Search:
                     self._descend(intermediate)
 
     def _has_signed(self, ca: Cert, cert: Outline) -> bool:
+        """Check a signature. Once a limit on the work is reached, the answer is False."""
         is_charged = cert not in self._uncharged
         # Twice Go's limit, since CAs that are not on the way up from the leaf are checked too.
         if self._checks == 2 * MAX_SIGNATURE_CHECKS or (
@@ -160,6 +164,7 @@ class _Search:
         return is_signed
 
     def _extend(self, path: list[Cert], steps: Iterator[int]) -> Iterator[list[Cert]]:
+        """Yield each continuation of `path` to an anchor. `steps` counts the whole search."""
         seen = set(map(_identity, path))
         for ca in sorted(self._signers[path[-1].der], key=lambda ca: ca not in self._anchors):
             if next(steps) > MAX_SIGNATURE_CHECKS:

@@ -72,7 +72,7 @@ class Verifier:
         if not (known and is_current and (is_resumed or known.chain_digest == digest)):
             known = self._verify(chain, digest)
         if not has_key or known.holder.serials.find_revoked(revoked or {}) is not None:
-            return known.holder
+            return known.holder  # not remembered, so that no session is resumed with this chain
         with self._lock:
             self._verified.pop(leaf_digest, None)
             self._verified[leaf_digest] = known
@@ -101,7 +101,7 @@ class Verifier:
             if cert.der not in used:
                 unused_bytes += len(cert.der)
                 if unused_bytes <= MAX_UNUSED_BYTES:
-                    decoded(cert)
+                    decoded(cert)  # raises if it is malformed
         return _Verified(
             digest,
             PeerIdentity.of(leaf, self._trust.serials(certs, path)),
