@@ -90,6 +90,7 @@ class Connection(Endpoint):
         stream.receiver.data(payload, ended)
 
     def _acknowledge(self, stream: Stream, size: int) -> bool:
+        """Count data against the stream's window. Return False if that has reset the stream."""
         stream.unacknowledged += size
         if stream.unacknowledged > self.limits.stream_window:
             self._cancel(stream, ErrorCode.FLOW_CONTROL_ERROR)
@@ -151,6 +152,7 @@ class Connection(Endpoint):
     def _on_ping(self, ack: bytes) -> None:
         self.send_ping_ack()  # keep the ACKs in order
         self.pending_ping_ack = ack
+        # Only a frequent bandwidth ping waits, unless data is blocked: `pings.PING_ACK_DELAY_S`.
         if not (self.sent_since_ping and self._pings.probes_often()) or self._blocked:
             self.send_ping_ack()
         if self.sent_since_ping:
@@ -204,6 +206,7 @@ class _WaitingRequest:
         if stream.id not in connection.streams:
             return
         stream.receiver = receiver
+        # An empty body that has ended still takes one call, and any call may close the stream.
         for at in range(0, max(len(body), int(ended)), FRAME_BYTES_MAX):
             if stream.id in connection.streams:
                 end = at + FRAME_BYTES_MAX

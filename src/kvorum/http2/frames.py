@@ -37,6 +37,7 @@ CONNECTION_WINDOW: Final = 16 * 1024 * 1024
 HEADER_BLOCK_BYTES_MAX: Final = 64 * 1024
 
 FRAME_HEAD: Final = Struct(">HBBBI")
+"""The length (its high 16 bits, its low 8), the type, the flags and the stream ID."""
 U32: Final = Struct(">I")
 SETTING: Final = Struct(">HI")
 
@@ -72,7 +73,6 @@ class Limits:
 
 
 def frame(kind: int, flags: int, stream_id: int, payload: bytes) -> bytes:
-    """Encode a frame."""
     size = len(payload)
     return FRAME_HEAD.pack(size >> 8, size & 0xFF, kind, flags, stream_id) + payload
 

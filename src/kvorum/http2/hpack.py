@@ -87,7 +87,7 @@ class HeaderDecoder:
         """The last few valid requests, without the value of their last literal field."""
         self._literal_at = 0
         """The position of the last literal field in its block."""
-        self._saw_bad_value = False
+        self._saw_bad_value = False  # from then on, a known shape proves nothing
 
     def decode(self, block: bytes) -> DecodedHeaders:
         """Decode a header block. Identical blocks may return the same object.
@@ -116,7 +116,7 @@ class HeaderDecoder:
         return headers
 
     def _is_valid(self, headers: DecodedHeaders) -> bool:
-        """Validate a request. A method's calls differ only in their deadline, so remember it."""
+        """Validate a request. Calls that differ only in their deadline share one check."""
         shape, at = list(headers), self._literal_at
         if at < len(shape):
             shape[at] = (shape[at][0], b"")
@@ -128,6 +128,7 @@ class HeaderDecoder:
         return True
 
     def _decode(self, block: bytes) -> tuple[DecodedHeaders, bool]:
+        """Return the fields, and whether the block has changed the dynamic table."""
         headers = DecodedHeaders()
         headers.parsed = None
         offset, end, changed = 0, len(block), False
@@ -137,7 +138,7 @@ class HeaderDecoder:
             # The index nearly always fits in this byte. Clients that set deadlines change the table
             # on every call, so the first two branches are on the hot path.
             if 0x80 < first < 0xFF and first - 0x81 < len(table):
-                field = table[first - 0x81]
+                field = table[first - 0x81]  # 6.1: a flag, and an index that counts from 1
                 offset += 1
             elif first & 0xC0 == 0x40:  # 6.2.1: literal with incremental indexing
                 field, offset = self._literal(block, offset, 0x3F)

@@ -57,7 +57,6 @@ class Endpoint(Sender):
 
     Args:
         wake: Called when there is output that `receive` did not cause.
-        limits: The windows and buffer sizes.
         magic: What the peer sends before its first SETTINGS frame.
     """
 
@@ -72,7 +71,7 @@ class Endpoint(Sender):
         self._buffer = b""
         self._initial_window = WINDOW_DEFAULT
         self._unacknowledged = 0
-        self._block: bytearray | None = None
+        self._block: bytearray | None = None  # a header block that awaits CONTINUATION frames
         self._block_stream = 0
         self._block_flags = 0
 
@@ -112,7 +111,8 @@ class Endpoint(Sender):
             offset = len(self._magic)
         head_bytes = FRAME_HEAD_BYTES
         while end - offset >= head_bytes and not self.closing:
-            # 4.1. Parsed byte by byte, which allocates nothing in compiled code.
+            # 4.1: the length (3 bytes), the type, the flags and the stream ID (31 bits of 4 bytes).
+            # Parsed byte by byte, which allocates nothing in compiled code.
             size = data[offset + 1] * 256 + data[offset + 2]
             kind, flags = data[offset + 3], data[offset + 4]
             high = (data[offset + 5] & 0x7F) * 256 + data[offset + 6]
@@ -121,7 +121,7 @@ class Endpoint(Sender):
                 raise Http2Error(ErrorCode.FRAME_SIZE_ERROR, "frame too large")
             start = offset + head_bytes
             offset = start + size
-            if offset > end:
+            if offset > end:  # the frame is incomplete
                 offset = start - head_bytes
                 break
             if kind == DATA and self._block is None:
@@ -253,7 +253,7 @@ class Endpoint(Sender):
             raise Http2Error(ErrorCode.PROTOCOL_ERROR, "bad connection preface")
         if len(data) < len(magic) + FRAME_HEAD_BYTES:
             return False
-        head = FRAME_HEAD.unpack_from(data, len(magic))
+        head = FRAME_HEAD.unpack_from(data, len(magic))  # the length in two parts, then the type
         if head[2] != SETTINGS:
             raise Http2Error(ErrorCode.PROTOCOL_ERROR, "first frame is not SETTINGS")
         return len(data) >= len(magic) + FRAME_HEAD_BYTES + min(

@@ -78,7 +78,7 @@ class Sender:
         """Callbacks by waiter, run in order once the connection is no longer congested."""
         self._wake = wake
         self._withheld = WINDOW_DEFAULT
-        self._bulk_room = 0
+        self._bulk_room = 0  # what buffered data may still send before the next `refill`
         self._receiving = False
         self._last_stream_id = 0
         self._going_away = False
@@ -174,7 +174,6 @@ class Sender:
         self.emit(frame(GOAWAY, 0, 0, payload))
 
     def ping(self) -> None:
-        """Send a keepalive PING."""
         self.emit(frame(PING, 0, 0, b"kvorum\0\0"))
 
     def send_ping_ack(self) -> None:
@@ -228,15 +227,15 @@ class Sender:
             for chunk in pending.take(size):
                 emit(chunk)
         if pending.size:
-            room = pending.size <= self.limits.stream_buffer_bytes // 2
+            has_room = pending.size <= self.limits.stream_buffer_bytes // 2
         else:
-            room = True
+            has_room = True
             stream.pending = None
             self._blocked.pop(stream.id, None)
             if stream.trailers is not None:
                 self._send_end(stream, stream.trailers)
                 return
-        if stream.is_paused and room:
+        if stream.is_paused and has_room:
             stream.is_paused = False
             self._on_resumed(stream)
             if stream.on_writable is not None:

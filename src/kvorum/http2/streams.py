@@ -127,6 +127,7 @@ class Stream:
         """Received bytes not yet returned by a WINDOW_UPDATE."""
         self.pending: Pending | None = None
         self.trailers: bytes | None = None
+        """To send after `pending`. If empty, an empty DATA frame ends the stream instead."""
         self.is_paused = False
         """The sender is paused.
 
@@ -216,5 +217,4 @@ class Stream:
         return receiver
 
     def reset(self, code: ErrorCode) -> None:
-        """Reset the stream."""
         self.connection.reset_stream(self, code)
