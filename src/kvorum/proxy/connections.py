@@ -72,8 +72,8 @@ class ProxyCallers:
         if caller is None:
             if len(self._callers) >= CALLERS_MAX:
                 self._callers.clear()
-            shown = None if token is None else token.decode("latin-1")
-            transport = self._transport.as_caller(shown, require_leader=requires_leader)
+            token_text = None if token is None else token.decode("latin-1")
+            transport = self._transport.as_caller(token_text, require_leader=requires_leader)
             caller = Caller(transport, has_token=token is not None, requires_leader=requires_leader)
             self._callers[token, requires_leader] = caller
         return caller

@@ -77,16 +77,16 @@ class ForwardedMethod(NamedTuple):
 
 
 def _unary() -> dict[str, ForwardedMethod]:
-    found: dict[str, ForwardedMethod] = {}
+    by_path: dict[str, ForwardedMethod] = {}
     for one in vars(known).values():
         if not isinstance(one, Method) or one.path in STREAMS or one.path in _BIDI:
             continue
         # A path that is listed twice is retried only if both entries are reads.
-        is_read = one.is_read and (one.path not in found or found[one.path].method.is_read)
-        found[one.path] = ForwardedMethod(one.request, encoded(one.path, is_read=is_read))
+        is_read = one.is_read and (one.path not in by_path or by_path[one.path].method.is_read)
+        by_path[one.path] = ForwardedMethod(one.request, encoded(one.path, is_read=is_read))
     for path, request in _MORE.items():
-        found[path] = ForwardedMethod(request, encoded(path))
-    return found
+        by_path[path] = ForwardedMethod(request, encoded(path))
+    return by_path
 
 
 def encoded(path: str, *, is_read: bool = False) -> Method[Any, Any]:

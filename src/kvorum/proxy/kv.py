@@ -43,17 +43,17 @@ class CachedKeys:
         cache = self._cache
         key, range_end = request.key, request.range_end  # before a namespace rewrites them
         if request.serializable:
-            kept = cache.get(raw)
-            if kept is not None:
-                return kept
-        else:
+            cached = cache.get(raw)
+            if cached is not None:
+                return cached
+        else:  # cache it under the bytes that the same serializable request would have
             request.serializable = True
-            as_kept: bytes = request.SerializeToString()
+            serializable_raw: bytes = request.SerializeToString()
             request.serializable = False
         read = cache.begin_read(key, range_end)
         try:
             response = await self._passed[f"{_KV}/Range"](caller, request, raw)
-            cache.add(raw if request.serializable else as_kept, read, response)
+            cache.add(raw if request.serializable else serializable_raw, read, response)
         finally:
             cache.end_read(read)
         return response
@@ -88,17 +88,17 @@ class CachedKeys:
 
 def _written(txn: Any) -> list[tuple[bytes, bytes]]:
     """Return the ranges that a transaction may write in either branch."""
-    found: list[tuple[bytes, bytes]] = []
+    ranges: list[tuple[bytes, bytes]] = []
     for operation in (*txn.success, *txn.failure):
         kind = operation.WhichOneof("request")
         if kind == "request_txn":
-            found += _written(operation.request_txn)
+            ranges += _written(operation.request_txn)
         elif kind == "request_put":
-            found.append((operation.request_put.key, b""))
+            ranges.append((operation.request_put.key, b""))
         elif kind == "request_delete_range":
             deletion = operation.request_delete_range
-            found.append((deletion.key, deletion.range_end))
-    return found
+            ranges.append((deletion.key, deletion.range_end))
+    return ranges
 
 
 def in_order(range_: UnaryHandler) -> UnaryHandler:

@@ -31,7 +31,6 @@ class Members:
         address: `--advertise-client-url`. If empty, clients see the real members.
         prefix: `--resolver-prefix`, including the namespace. If empty, there is no registration.
         ttl_s: The TTL of the registration.
-        log: Receives registration messages.
     """
 
     def __init__(

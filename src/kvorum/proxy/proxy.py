@@ -48,7 +48,6 @@ class Proxy:
         listener: The socket for clients, serving gRPC and HTTP.
         metrics: An optional socket that serves only HTTP.
         secured: The TLS settings of these sockets. Others are plaintext.
-        log: The proxy's log.
     """
 
     def __init__(

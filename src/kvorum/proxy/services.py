@@ -23,17 +23,7 @@ from kvorum.rpc.services.lease import KeepAlives
 
 
 class ProxyServices:
-    """Builds the proxy's gRPC application.
-
-    Args:
-        transport: The upstream transport.
-        members: Serves MemberList.
-        namespace: The key prefix, if any.
-        calls: The call metrics.
-        config: The settings of client connections.
-        log: Receives internal errors.
-        keeps_order: See `proxy.kv.in_order`.
-    """
+    """Builds the proxy's gRPC application. For `keeps_order`, see `proxy.kv.in_order`."""
 
     def __init__(
         self,

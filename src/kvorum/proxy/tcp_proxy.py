@@ -45,8 +45,6 @@ class Gateway:
     """The TCP proxy.
 
     Args:
-        listener: A listening socket.
-        remotes: The upstream addresses.
         retry_delay_s: How long a failed remote stays inactive.
         log: Receives activations and deactivations.
         acceptor: Accepts on `listener` and enforces the connection limit.
@@ -104,10 +102,10 @@ class Gateway:
     def _in_turn(self) -> list[Remote]:
         """Return all remotes in dial order: round-robin first, inactive ones last."""
         self._rotation += 1
-        rest = sorted(self._remotes, key=lambda one: (not one.is_active, one.priority))
-        best = [one for one in rest if one.is_active and one.priority == rest[0].priority]
+        ranked = sorted(self._remotes, key=lambda one: (not one.is_active, one.priority))
+        best = [one for one in ranked if one.is_active and one.priority == ranked[0].priority]
         first = self._rotation % len(best) if best else 0
-        return best[first:] + best[:first] + rest[len(best) :]
+        return best[first:] + best[:first] + ranked[len(best) :]
 
     def _activate(self, remote: Remote) -> None:
         if not remote.is_active:

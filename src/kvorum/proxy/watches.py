@@ -122,7 +122,7 @@ class Watches:
         del self._receivers[receiver.watch_id]
         reply = WatchResponse()
         reply.CopyFrom(response)
-        if receiver.is_created or reply.watch_id >= 0:
+        if receiver.is_created or reply.watch_id >= 0:  # the rejection of a new watch keeps -1
             # Stock 3.5 returns the upstream ID, which may collide with another of the client's.
             reply.watch_id = receiver.watch_id
         self._call.send(frame(reply.SerializeToString()))
