@@ -181,6 +181,7 @@ class Authorizer:
             if request.lease and with_lease:
                 self.check_lease_write(auth_info, request.lease)
             return
+        # Root skips the parts, unless its auth revision is stale, for which they raise.
         if auth_info.revision < self._store.revision or not self.is_root(auth_info):
             self.check_txn_parts(auth_info, txn_parts(request), with_lease=with_lease)
 

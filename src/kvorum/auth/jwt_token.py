@@ -149,11 +149,7 @@ def load_jwt_tokens(
 ) -> JwtTokens:
     """Load the keys, and prove that they work by signing and verifying a token.
 
-    Args:
-        options: those of `--auth-token`.
-        version: the emulated version, which decides whether `iat` is checked.
-        unix_ms: the wall clock.
-        log: receives the reason for each rejected token.
+    The emulated `version` decides whether `iat` is checked. `log` gets why a token is rejected.
 
     Raises:
         ConfigError: a key is missing or unusable.

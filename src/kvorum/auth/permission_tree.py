@@ -94,20 +94,20 @@ class PermissionTree:
         return node is not None
 
     def _intersecting(self, begin: Place, end: Place) -> Iterator[_Node]:
-        """Yield the intervals that intersect a range, in order."""
-        waiting: list[tuple[_Node | None, bool]] = [(self._root, False)]
-        while waiting:
-            node, is_next = waiting.pop()
+        """Yield the intervals that intersect a range, in order, with stock's pruning."""
+        stack: list[tuple[_Node | None, bool]] = [(self._root, False)]
+        while stack:
+            node, is_left_done = stack.pop()
             if node is None:
                 continue
-            if is_next:
+            if is_left_done:
                 yield node
             elif node.intersects(begin, end):
-                waiting += [(node.children[1], False), (node, True), (node.children[0], False)]
+                stack += [(node.children[1], False), (node, True), (node.children[0], False)]
             elif begin < node.begin and end <= node.begin:
-                waiting.append((node.children[0], False))
+                stack.append((node.children[0], False))
             elif node.begin < end and (node.begin >= begin or node.end_max > begin):
-                waiting += [(node.children[1], False), (node.children[0], False)]
+                stack += [(node.children[1], False), (node.children[0], False)]
 
     def _add(self, begin: Place, end: Place) -> None:
         parent, node, is_right = None, self._root, False
@@ -125,20 +125,20 @@ class PermissionTree:
     def _balance(self, node: _Node) -> None:
         """Restore the red-black invariants after an insert."""
         while (parent := node.parent) is not None and parent.is_red:
-            top = parent.parent
-            assert top is not None  # the root is black
-            side = int(top.children[1] is parent)
-            other = top.children[1 - side]
-            if other is not None and other.is_red:
-                parent.is_red = other.is_red = False
-                top.is_red = True
-                node = top
+            grandparent = parent.parent
+            assert grandparent is not None  # the root is black
+            side = int(grandparent.children[1] is parent)
+            uncle = grandparent.children[1 - side]
+            if uncle is not None and uncle.is_red:
+                parent.is_red = uncle.is_red = False
+                grandparent.is_red = True
+                node = grandparent
                 continue
             if parent.children[1 - side] is node:
                 self._rotate(parent, side)
                 node, parent = parent, node
-            parent.is_red, top.is_red = False, True
-            self._rotate(top, 1 - side)
+            parent.is_red, grandparent.is_red = False, True
+            self._rotate(grandparent, 1 - side)
         assert self._root is not None
         self._root.is_red = False
 

@@ -46,7 +46,7 @@ class KeyRanges:
         self._orders_by_end = orders_by_end
         self._given = tuple(permissions)
         self._keys = IntervalSet()
-        self._is_sound = all(map(is_range, self._given))
+        self._is_sound = all(map(is_range, self._given))  # no permission is inverted or empty
         if self._is_sound:
             for permission in self._given:
                 self._keys.add(*interval(permission.key, permission.range_end))

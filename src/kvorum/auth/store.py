@@ -128,19 +128,19 @@ class AuthStore:
         self._rights.clear()
         self.enabled = backend.get(AUTH, AUTH_ENABLED) == _ENABLED
         """Whether authentication is enabled."""
-        known, stored = self.revision, backend.get(AUTH, AUTH_REVISION)
+        previous, stored = self.revision, backend.get(AUTH, AUTH_REVISION)
         self.revision = 0 if stored is None else decode_u64(stored)
         if stored is None:
             self._changed()
-        if self.revision != known:  # any password may have changed
+        if self.revision != previous:  # any password may have changed
             self._complete_since = self.revision
-            if known:
+            if previous:
                 self._logged_out(None)
         for name, account in list(self._accounts.items()):
             row = backend.get(AUTH_USERS, name)
             if row is None:
                 self._accounts.pop(name).is_deleted = True
-            elif self.revision == known:  # before 3.5, the leader has the same text with its salt
+            elif self.revision == previous:  # no change, but before 3.5 each member has its salt
                 account.hashed = self._parsed(User, row).password
             else:
                 account.set_password(self._parsed(User, row).password)
@@ -259,7 +259,7 @@ class AuthStore:
     def user_delete(self, request: AuthUserDeleteRequest) -> None:
         if self.enabled and request.name == ROOT:
             raise InvalidAuthMgmtError
-        self.user(request.name)
+        self.user(request.name)  # raises if it is missing
         self._backend.delete(AUTH_USERS, request.name)
         if account := self._accounts.pop(request.name, None):
             account.is_deleted = True
@@ -278,7 +278,7 @@ class AuthStore:
     def user_grant_role(self, request: AuthUserGrantRoleRequest) -> None:
         user = self.user(request.user)
         if request.role != ROOT:
-            self.role(request.role)
+            self.role(request.role)  # raises if it is missing
         if request.role in user.roles:
             return
         user.roles[:] = sorted([*user.roles, request.role])
@@ -308,7 +308,7 @@ class AuthStore:
     def role_delete(self, request: AuthRoleDeleteRequest) -> None:
         if self.enabled and request.role == ROOT:
             raise InvalidAuthMgmtError
-        self.role(request.role)
+        self.role(request.role)  # raises if it is missing
         self._backend.delete(AUTH_ROLES, request.role)
         # Most users lack the role, and searching a row costs a tenth of parsing it.
         name = request.role
@@ -327,9 +327,9 @@ class AuthStore:
         permissions = list(role.keyPermission)
         # Stock checks only the first permission at or after the key. So the second of two ranges
         # with the same start is added again instead of updated.
-        found = next((one for one in permissions if one.key >= granted.key), None)
-        if found is not None and _is_same_range(found, granted.key, granted.range_end):
-            found.permType = granted.permType
+        first = next((one for one in permissions if one.key >= granted.key), None)
+        if first is not None and _is_same_range(first, granted.key, granted.range_end):
+            first.permType = granted.permType
         else:
             new = Permission(
                 permType=granted.permType, key=granted.key, range_end=granted.range_end
@@ -381,7 +381,7 @@ class AuthStore:
 
     def _log_out(self, user_name: bytes | None) -> None:
         """Invalidate a user's tokens, or with None everyone's."""
-        is_full = len(self.logouts) >= RIGHTS_MAX
+        is_full = len(self.logouts) >= RIGHTS_MAX  # then one record for everyone replaces the rest
         self.logouts.add(None if is_full else user_name, self.revision)
         self._logged_out(user_name)
 
