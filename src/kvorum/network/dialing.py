@@ -131,7 +131,7 @@ async def race[T](
             winner = next(filter(_has_succeeded, done), None)
         return (winner or tasks[0]).result()
     finally:
-        for task in tasks:
+        for task in tasks:  # `cancel` returns False for one that has already ended
             if task is not winner and not task.cancel() and _has_succeeded(task):
                 discard(task.result())
 

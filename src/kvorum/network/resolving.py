@@ -90,7 +90,7 @@ def _getaddrinfo(host: str, flags: int = 0) -> list[Any]:
 
 def _ask_c_library(host: str) -> list[str]:
     with suppress(OSError, UnicodeError):
-        targets = [entry[4] for entry in _getaddrinfo(host)]
+        targets = [entry[4] for entry in _getaddrinfo(host)]  # in IPv6, each ends with its zone
         return [f"{ip}%{rest[-1]}" if rest and rest[-1] else ip for ip, _, *rest in targets]
     return []
 
