@@ -118,7 +118,7 @@ class EtcdCluster:
     def kill(self, *numbers: int) -> None:
         """Send SIGKILL to members, and wait until they have exited."""
         for number in numbers:
-            self._local.member(number)
+            self._local.member(number)  # raises for an unknown number
             self._paused.discard(number)
             if child := self._processes.pop(number, None):
                 self._has_dropped_clients = True
