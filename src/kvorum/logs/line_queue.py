@@ -76,7 +76,7 @@ class LineQueue:
     def close(self) -> None:
         """Have the thread write the queued lines, close the destination and end. Does not wait."""
         self._is_closing = True
-        self._lines.put(b"")
+        self._lines.put(b"")  # wakes the thread
 
     def flush(self, timeout_s: float) -> bool:
         """Wait until the queue is empty and, after `close`, closed. Return False on a timeout."""

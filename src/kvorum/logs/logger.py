@@ -156,7 +156,7 @@ class Logger:
         self, level: Level, message: str, fields: Mapping[str, Any], *, caller: str = ""
     ) -> None:
         """Write a line unconditionally. `caller` defaults to the calling location."""
-        frame = sys._getframe(2)
+        frame = sys._getframe(2)  # the caller of `info`, `warn` and the like
         shown = {_key(name): value for name, value in {**self._common, **fields}.items()}
         for name in _SECRETS & shown.keys():
             shown[name] = _BLANK

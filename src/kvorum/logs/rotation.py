@@ -171,18 +171,18 @@ class RotatedFile:
 
     def _tidy_now(self) -> None:
         rotation = self._rotation
-        kept = self._old_files()
+        rotated = self._old_files()
         doomed: list[Path] = []
         if rotation.backups_max:
-            stamps = sorted({stamp for stamp, _ in kept}, reverse=True)[: rotation.backups_max]
-            doomed += [path for stamp, path in kept if stamp not in stamps]
+            stamps = sorted({stamp for stamp, _ in rotated}, reverse=True)[: rotation.backups_max]
+            doomed += [path for stamp, path in rotated if stamp not in stamps]
         if rotation.age_days_max:
             oldest = datetime.now(UTC) - timedelta(days=rotation.age_days_max)
-            doomed += [path for stamp, path in kept if self._time_of(stamp) < oldest]
+            doomed += [path for stamp, path in rotated if self._time_of(stamp) < oldest]
         for path in doomed:
             discard(path)
         if rotation.compress:
-            for _, path in kept:
+            for _, path in rotated:
                 if path not in doomed and path.suffix != _GZIP:
                     with contextlib.suppress(OSError):  # on a full disk it stays uncompressed
                         _compress(path)
