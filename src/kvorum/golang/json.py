@@ -48,7 +48,6 @@ def dumps(value: Any) -> bytes:
 
 
 def encode_string(text: str) -> str:
-    """Encode a string."""
     return f'"{_ESCAPED.sub(_escape, text)}"'
 
 

@@ -49,12 +49,14 @@ class _Sorter:
                 self._scatter(start, size)
                 budget -= 1
             pivot, inversions = self._pivot(start, size)
-            if inversions == _NINTHER_INVERSIONS:
+            if inversions == _NINTHER_INVERSIONS:  # all samples descend, so reverse the range
                 for offset in range(size // 2):
                     self.swap(start + offset, end - 1 - offset)
                 pivot, inversions = start + end - 1 - pivot, 0
             if balanced and untouched and not inversions and self._finish(start, end):
                 return
+            # No key in the range is below the one before it. If the pivot equals that one, its
+            # equals only need to be moved to the left.
             repeats = start > 0 and keys[start - 1] >= keys[pivot]
             self.swap(start, pivot)
             if repeats:

@@ -43,12 +43,9 @@ class GoRangeError(GoParseError):
 
 
 def parse_int(text: str, base: int, bits: int = 64) -> int:
-    """Parse a signed integer.
+    """Parse a signed integer of `bits` bits.
 
-    Args:
-        text: the input.
-        base: 10, 16, or 0 for Go literals (`0x1f`, `0b1`, `017`, `1_000`).
-        bits: the size of the type.
+    `base` is 10, 16, or 0 for Go literals (`0x1f`, `0b1`, `017`, `1_000`).
 
     Raises:
         GoParseError: `text` is malformed, or (GoRangeError) out of range.

@@ -61,8 +61,7 @@ class _Input(io.BytesIO):
 def load_yaml(content: bytes) -> Any:
     """Return the first document as JSON types, or None if there is none.
 
-    Args:
-        content: UTF-8, or UTF-16 with a byte order mark.
+    `content` is UTF-8, or UTF-16 with a byte order mark.
 
     Raises:
         YamlError: it is not valid.
@@ -148,7 +147,7 @@ class _Builder:
 def _scalar(event: yaml.ScalarEvent) -> Any:
     text: str = event.value
     if event.tag is None:
-        return _resolve(text) if event.implicit[0] else text
+        return _resolve(text) if event.implicit[0] else text  # only an unquoted one has a type
     wanted = event.tag.removeprefix(_TAG) if event.tag.startswith(_TAG) else ""
     if wanted == "binary":
         try:
