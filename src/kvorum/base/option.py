@@ -231,24 +231,24 @@ class Options:
         if not whole:
             return
         types: dict[str, Any] = {}
-        for one in reversed(cls.__mro__[1:]):
-            for name, value in list(vars(one).items()):
+        for base in reversed(cls.__mro__[1:]):
+            for name, value in list(vars(base).items()):
                 if isinstance(value, Field):
-                    types[name] = one.__annotations__[name]
+                    types[name] = base.__annotations__[name]
                     setattr(cls, name, value)
         cls.__annotations__ = types
 
     def __post_init__(self) -> None:
-        for one in fields(self):
-            known: Option | None = one.metadata.get(OPTION)
+        for declared in fields(self):
+            known: Option | None = declared.metadata.get(OPTION)
             if known is None:
                 continue
-            if one.type is str and isinstance(path := getattr(self, one.name), PathLike):
-                self._set(one.name, fspath(path))
-            if known.zero is not None and getattr(self, one.name) in (0, ""):
-                self._set(one.name, known.zero)
-            if known.raised_to is not None and getattr(self, one.name) < known.raised_to:
-                self._set(one.name, known.raised_to)
+            if declared.type is str and isinstance(path := getattr(self, declared.name), PathLike):
+                self._set(declared.name, fspath(path))
+            if known.zero is not None and getattr(self, declared.name) in (0, ""):
+                self._set(declared.name, known.zero)
+            if known.raised_to is not None and getattr(self, declared.name) < known.raised_to:
+                self._set(declared.name, known.raised_to)
 
     def _set(self, name: str, value: Any) -> None:
         object.__setattr__(self, name, value)  # the dataclass is frozen
