@@ -174,14 +174,14 @@ class _Parser:
         steps: list[tuple[_Operator, _Node]] = []
         while self._tokens:
             name = self._tokens[0]
-            found = _OPERATORS.get(name)
-            if found is None or found.level < level:
+            binary = _OPERATORS.get(name)
+            if binary is None or binary.level < level:
                 break
             del self._tokens[0]
-            right = self._expression(found.level + 1)
-            self._check_types(name, found, is_bool, right.is_bool)
-            steps.append((found, right))
-            is_bool = found.gives_bool
+            right = self._expression(binary.level + 1)
+            self._check_types(name, binary, is_bool, right.is_bool)
+            steps.append((binary, right))
+            is_bool = binary.gives_bool
         return _Node(partial(_evaluate_chain, first, steps), is_bool) if steps else first
 
     def _check_types(

@@ -43,7 +43,7 @@ class Schedule:
         self._fields = _MACROS.get(text.strip(), text).split()
         if len(self._fields) != 5:  # cronsim would read a sixth as seconds
             raise ConfigError(f"schedule {text!r}: {_SYNTAX}")
-        self.next(_EPOCH)
+        self.next(_EPOCH)  # raises if it is invalid
 
     def next(self, after: datetime) -> datetime:
         """Return the first due time later than `after`."""
