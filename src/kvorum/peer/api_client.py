@@ -55,7 +55,7 @@ class HttpPeerApiClient:
         self._poller = Poller(options, timeout_s)
         self._leader_urls: Sequence[str] = ()
         self._batcher = RenewalBatcher()
-        """For the leader with those URLs."""
+        """For the leader at `_leader_urls`."""
         self._is_closed = False
 
     def close(self) -> None:
@@ -158,7 +158,7 @@ class HttpPeerApiClient:
         kind: str = "",
         token: str = "",
     ) -> PeerResponse:
-        """Send a request to each URL until one responds. One with a `kind` is pooled."""
+        """Send a request to each URL until one responds. A `kind` names its connection pool."""
         headers = [
             ("X-Etcd-Cluster-ID", f"{self._options.cluster_id:x}"),
             ("Content-Type", "application/protobuf"),
@@ -167,7 +167,7 @@ class HttpPeerApiClient:
         if not urls:
             raise PeerHttpError("the member has no peer URLs")
         request = PeerRequest(method, path, headers, body)
-        if kind and len(urls) > 1:  # or every request would dial a URL that does not work
+        if kind and len(urls) > 1:  # connected URLs first, or each request would dial a dead one
             urls = sorted(urls, key=lambda url: not self._pool(url, kind).is_connected)
         for url in urls[:-1]:
             with suppress(PeerHttpError):

@@ -112,8 +112,8 @@ class PeerApiService:
         self, request: HttpRequest, exchange: Exchange, method: str, respond: BodyHandler
     ) -> Receiver:
         if request.method != method:
-            names_method = not request.path.startswith("/leases")
-            return FixedReceiver(method_not_allowed(method if names_method else ""), exchange)
+            sends_allow = not request.path.startswith("/leases")
+            return FixedReceiver(method_not_allowed(method if sends_allow else ""), exchange)
         self._add_cluster_id(request, exchange)
         peer_cluster_id = request.header(b"x-etcd-cluster-id")
         if request.path == HASH_PATH and peer_cluster_id and peer_cluster_id != self._cluster[0][1]:
@@ -148,7 +148,7 @@ class PeerApiService:
         try:
             document = json.loads(body)
         except ValueError, RecursionError:
-            document = ""
+            document = ""  # rejected below
         # As in Go's JSON decoding, a missing field is zero.
         revision = document.get("revision") if isinstance(document, dict) else document
         revision = 0 if revision is None else revision
@@ -162,15 +162,13 @@ class PeerApiService:
             current, value, compacted, hashed = await self._info.hash_kv_here(revision)
         except RequestError as error:
             return reject(400, error.message.removeprefix("etcdserver: "))
-        respond = {
+        fields = {
             "header": {"revision": current},
             "hash": value,
             "compact_revision": compacted,
             "hash_revision": hashed,
         }
-        return HttpResponse(
-            200, _json({k: v for k, v in respond.items() if v}), JSON, self._cluster
-        )
+        return HttpResponse(200, _json({k: v for k, v in fields.items() if v}), JSON, self._cluster)
 
     def _database(self, body: bytes) -> HttpResponse:
         """Report the database's state. A non-empty body is a reason to defragment."""
@@ -237,14 +235,14 @@ class PeerApiService:
 
 def member_json(member: dict[str, Any]) -> dict[str, Any]:
     """Build a member's JSON record, with Go's key order and omitted fields."""
-    shown: dict[str, Any] = {"id": member["ID"], "peerURLs": list(member["peerURLs"])}
+    record: dict[str, Any] = {"id": member["ID"], "peerURLs": list(member["peerURLs"])}
     if member["isLearner"]:
-        shown["isLearner"] = True
+        record["isLearner"] = True
     if member["name"]:
-        shown["name"] = member["name"]
+        record["name"] = member["name"]
     if member["clientURLs"]:
-        shown["clientURLs"] = list(member["clientURLs"])
-    return shown
+        record["clientURLs"] = list(member["clientURLs"])
+    return record
 
 
 def _json(value: Any) -> bytes:

@@ -31,6 +31,7 @@ class PeerBuffer:
             self._chunks_bytes += len(data)
 
     def _has(self, size: int) -> bool:
+        """Return whether `size` bytes have arrived. If so, they are in `_data` from `_at` on."""
         missing = self._at + size - len(self._data)
         if missing > self._chunks_bytes:
             return False

@@ -55,6 +55,7 @@ class ChunkDecoder:
         return parts[0] if len(parts) == 1 else b"".join(parts)
 
     def _check_end(self, data: bytes) -> None:
+        """Consume the CRLF after a chunk, which may arrive in two parts."""
         if not _END[len(_END) - self._left :].startswith(data):
             raise DecodeError("a chunk is longer than it says")
         self._left -= len(data)

@@ -184,7 +184,7 @@ class CopySender:
 
     async def _respond(self, request: CopyRequest, token: str) -> HttpResponse:
         try:
-            self._handler.urls_for(request)
+            self._handler.urls_for(request)  # raises a refusal before the request has to wait
             with self._asked_by(request.member_id):
                 async with self._sending:
                     url = await self._find_receiver(self._handler.urls_for(request), token)

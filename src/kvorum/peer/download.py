@@ -84,7 +84,7 @@ class IncomingFile:
             self.error = error
         self._written_bytes += len(data)
         self._on_written()
-        if self._written_bytes % WRITEBACK_BYTES < len(data):
+        if self._written_bytes % WRITEBACK_BYTES < len(data):  # it has passed a multiple
             start_writeback(self.path)
 
     def _raise_error(self) -> None:

@@ -51,7 +51,6 @@ class PeerResponse:
 
     @property
     def text(self) -> str:
-        """The body as readable text."""
         return self.body.decode(errors="replace").strip()
 
 
@@ -136,7 +135,7 @@ class PeerConnection:
         headers: HeaderList = (),
         body: bytes | AsyncIterator[bytes] = b"",
     ) -> PeerResponse:
-        """Send a request and read the whole response.
+        """Send a request and read the whole response. Any failure closes the connection.
 
         Raises:
             PeerHttpError
@@ -209,11 +208,11 @@ class PeerConnection:
             if decoder.ended:
                 reader.feed_eof()
 
-        decode(self._machine.trailing_data[0])
+        decode(self._machine.trailing_data[0])  # what h11 has read beyond the header
         try:
             while data := await reader.read(sys.maxsize):  # all that is buffered
                 decode(data)
-                reader.sink = decode
+                reader.sink = decode  # from now on, `read` only waits for the end
         finally:
             reader.sink = None
         if not decoder.ended:
@@ -332,7 +331,7 @@ class PeerConnection:
             self._machine.receive_data(data)
 
     def _translate_error(self, error: BaseException) -> None:
-        """Convert a connection failure to PeerHttpError, and leave other errors alone."""
+        """Raise a connection failure as PeerHttpError. Return if it is another error."""
         if isinstance(error, OSError | h11.ProtocolError | EOFError | ValueError):
             drop_tracebacks(error)  # the reader keeps the error, whose frames refer to the reader
             raise PeerHttpError(f"{self.url}: {_reason(error)}") from error

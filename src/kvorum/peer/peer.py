@@ -71,10 +71,10 @@ class Remote:
         self.snapshots.cancel()
 
     def _take(self, message: Message) -> bool:
+        """Queue a message for sending. Returns False if there is no room for it."""
         return self.pipeline.send(message)
 
     def _posted(self, error: PeerHttpError | None) -> None:
-        """Handle the result of a POST."""
         if error is not None:
             self.failures += 1
             self._node.report_unreachable(self.id)
@@ -157,7 +157,6 @@ class Peer(Remote):
         return self.pipeline.send(message) if writer is None else writer.send(message)
 
     def flush(self) -> None:
-        """Flush the stream writers."""
         for writer in list(self._writers.values()):
             writer.flush()
 

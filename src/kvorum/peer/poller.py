@@ -41,6 +41,8 @@ class Poller:
     async def request(self, url: str, request: PeerRequest) -> TimedResponse:
         """Send a request, and dial at once if the kept connection turns out to be closed.
 
+        A request that fails, times out or is cancelled has its connection closed by `exchange`.
+
         Raises:
             PeerHttpError
         """
@@ -70,6 +72,7 @@ class Poller:
     async def _send(
         self, connection: PeerConnection, expires_s: float, request: PeerRequest
     ) -> TimedResponse:
+        """Run the exchange, and keep the connection until `expires_s` if its URL has none."""
         sent_s = monotonic_s()
         response = await exchange(connection, request, self._io_timeout_s)
         url, now_s = connection.url, monotonic_s()

@@ -41,9 +41,7 @@ class StreamReader:
     """Reads one stream of one peer, in a background task.
 
     Args:
-        kind: the stream type.
-        peer_id: the peer.
-        urls: its peer URLs.
+        urls: the peer's URLs.
         process: called with each message.
         removed: called when the peer reports that this member was removed.
         changed: called when the stream goes up or down.
@@ -103,7 +101,7 @@ class StreamReader:
                 self._log_once(str(error))
             finally:
                 connection.close()
-                self._set_up(False)
+                self._set_is_up(False)
             await asyncio.sleep(RETRY_S)
 
     async def _read(self, connection: PeerConnection) -> None:
@@ -118,7 +116,7 @@ class StreamReader:
         if response.status != 200:
             await self._refused(connection, response)
         _check_version(response)
-        self._set_up(True)
+        self._set_is_up(True)
         self._last_logged = ""
         decoder: MessageDecoder | MsgAppDecoder = MessageDecoder()
         if self.kind is StreamKind.MSGAPP:
@@ -132,6 +130,7 @@ class StreamReader:
         await connection.follow(receive)
 
     async def _refused(self, connection: PeerConnection, response: PeerResponse) -> None:
+        """Raise PeerHttpError for a rejected stream, and report this member's removal."""
         body = bytearray()
         await connection.follow(body.extend)
         text = body.decode(errors="replace").strip()
@@ -139,9 +138,8 @@ class StreamReader:
             self._removed()
         if text in _IGNORED:
             problem = f"request sent was ignored by remote peer due to {_IGNORED[text]}"
-            if (
-                problem != self._last_logged
-            ):  # start scripts wait for `"error":"cluster ID mismatch"`
+            # Start scripts wait for `"error":"cluster ID mismatch"`.
+            if problem != self._last_logged:
                 self._log.warn(
                     problem,
                     remote_peer_id=f"{self._peer_id:x}",
@@ -157,7 +155,7 @@ class StreamReader:
             )
         raise PeerHttpError(f"the peer rejected the stream: {response.status} {text}")
 
-    def _set_up(self, is_up: bool) -> None:
+    def _set_is_up(self, is_up: bool) -> None:
         if self.is_up == is_up or self._is_stopped:
             return
         self.is_up = is_up

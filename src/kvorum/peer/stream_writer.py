@@ -74,7 +74,6 @@ class StreamWriter:
         return True
 
     def close(self) -> None:
-        """End the stream."""
         if self._is_open:
             self.flush()
             self._exchange.finish()
@@ -102,6 +101,7 @@ class StreamWriter:
         self._exchange.send(data)
 
     def _beat(self) -> None:
+        """Abort the stream if it is stuck, and send a link heartbeat if it is idle."""
         now, unsent_bytes = self._loop.time(), self._exchange.unsent_bytes
         taken_before, self._taken_bytes = self._taken_bytes, self.sent_bytes - unsent_bytes
         if not unsent_bytes or self._taken_bytes > taken_before:
