@@ -45,6 +45,7 @@ class Authenticator:
         return UNKNOWN if user is None else _known(user)
 
     def is_to_come(self, token: bytes | None) -> bool:
+        """Return whether the token may come from a login that is not applied here yet."""
         index = None if token is None or self._jwt_tokens is not None else index_of(token)
         # Since 3.5 a token carries the index before that of its login.
         return index is not None and index >= self._state.applied.index

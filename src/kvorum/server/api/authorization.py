@@ -154,7 +154,7 @@ class CallerAccess:
 
     def auth_info(self) -> AuthInfo:
         user, revision, is_known, has_certificate = self._caller()
-        if not is_known and self.auth.enabled:  # else all tokens were invalidated
+        if not is_known and self.auth.enabled:  # with auth disabled, an ended token is ignored
             raise InvalidAuthTokenError
         if not (user or has_certificate):
             return ANONYMOUS
@@ -214,6 +214,7 @@ class CallerAccess:
         return response
 
     def admits(self, path: str, request: Any) -> bool:
+        """Return False if `admit` has to decide: after catching up, or in steps."""
         rule = rule_of(path)
         if rule.is_in_band or not self.auth.enabled:
             return True
@@ -308,7 +309,7 @@ class CallerAccess:
             return response
 
         response = self._parts.reads.read(serializable, checked, request)
-        is_waiting = True
+        is_waiting = True  # if `checked` has not run yet, it runs after a wait
         return response
 
     def watch_refusal(self, request: WatchCreateRequest) -> str | None:

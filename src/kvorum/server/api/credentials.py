@@ -114,6 +114,7 @@ class Credentials:
         try:
             user = self._state.auth.user(name)
         except UserNotFoundError:
+            # Take as long as for a wrong password, so that the time reveals no user names.
             cost = self._options.bcrypt_cost
             await self._hash_slots.run_on_thread(
                 UNKNOWN_USER, lambda: is_password(password, dummy_hash(cost))
@@ -144,12 +145,12 @@ class Credentials:
             check_change(request)
         if self._state.usable_version < HASHED_PASSWORD.since:
             return
-        old = b""
+        old_hash = b""
         if isinstance(request, AuthUserChangePasswordRequest):
             await self._reads.wait_linearizable()  # or the same text could look like a new one
             with suppress(UserNotFoundError):  # the apply reports that
-                old = self._state.auth.user(request.name).password
-        work = partial(rehash_password, request.password, old, self._options.bcrypt_cost)
+                old_hash = self._state.auth.user(request.name).password
+        work = partial(rehash_password, request.password, old_hash, self._options.bcrypt_cost)
         hashed = await self._hash_slots.run_on_thread(request.name, work)
         request.hashedPassword = b64encode(hashed)
         request.ClearField("password")

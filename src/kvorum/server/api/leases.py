@@ -46,6 +46,7 @@ class LeasesApi:
         return self._node.lease_leader_id() != 0
 
     def lease_renew(self, lease_id: int) -> int | Awaitable[int]:
+        """Return the granted TTL, or 0 if the lease does not exist."""
         try:
             renewed = self._leases.renew(lease_id)
         except LeaseNotFoundError:

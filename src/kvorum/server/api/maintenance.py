@@ -74,6 +74,7 @@ class MaintenanceApi:
         """
         await self._reads.wait_linearizable()  # without a quorum, no entries pile up
         await self._state.propose(entries.ALARM, AlarmRequest(action=AlarmRequest.GET))
+        # Apply does not wait for the local WAL. An empty job ends after the writes before it.
         is_stored = asyncio.Event()
         self._node.disk.submit(AppendJob((), None, False, is_stored.set))
         try:
@@ -121,6 +122,7 @@ class MaintenanceApi:
         return hashed.value, hashed.compact_revision, hash_revision
 
     async def check_read(self, *, linearizable: bool) -> None:
+        """Read the index and the database for a health check. Only an error matters."""
         # An embedded member outlives its fatal error. One that keeps the last copy must stay live.
         if self._is_stopping() or self._has_failed():
             raise StoppedError

@@ -47,7 +47,6 @@ class PeerApi:
         await api.member_promote(member_id)
 
     def downgrade_enabled(self) -> bool:
-        """Return whether a downgrade is enabled."""
         return self._state.cluster.downgrade_target is not None
 
     async def hash_kv_here(self, revision: int) -> tuple[int, int, int, int]:

@@ -87,7 +87,6 @@ class Rule(NamedTuple):
 
 
 def rule_of(path: str) -> Rule:
-    """Return the rule of the RPC at `path`."""
     return POLICY.get(path, _DENY)
 
 
@@ -124,16 +123,15 @@ def _txn(subject: Subject, request: Any) -> None:
             validate()
     auth_info = subject.key_user()
     if auth_info.user and auth_info.revision < subject.auth.revision:
-        subject.authorizer.permissions_of(
-            auth_info
-        )  # a stale token is denied even if no key is named
+        # This raises: a stale token is denied even if no key is named.
+        subject.authorizer.permissions_of(auth_info)
     subject.authorizer.check_txn(auth_info, request)
 
 
 def _is_larger(request: Any, size_bytes: int) -> bool:
     """Return whether a transaction exceeds a size. Counts first: `ByteSize` encodes all of it."""
     txns, parts = [request], 0
-    for txn in txns:  # grows meanwhile
+    for txn in txns:  # nested ones are appended below
         parts += len(txn.compare) + len(txn.success) + len(txn.failure)
         if 2 * parts > size_bytes:  # each has a tag and a length
             return True
@@ -146,9 +144,8 @@ async def _long_txn(subject: Subject, request: Any) -> None:
     auth_info = subject.key_user()
     async for parts in in_steps(txn_parts(request)):
         subject.authorizer.check_txn_parts(auth_info, parts)
-    subject.authorizer.permissions_of(
-        auth_info
-    )  # raises if users or roles changed between two steps
+    # This raises if users or roles have changed between two steps.
+    subject.authorizer.permissions_of(auth_info)
 
 
 def _watch(subject: Subject, create: Any) -> None:
@@ -206,7 +203,7 @@ def _root(subject: Subject, _: Any) -> None:
 
 def _member_add(subject: Subject, request: Any) -> None:
     check_url_count(request.peerURLs)
-    checked_urls(request.peerURLs)
+    checked_urls(request.peerURLs)  # raises for an invalid URL
     _root(subject, request)
 
 
@@ -232,6 +229,7 @@ def _role_get(subject: Subject, request: Any) -> None:
 
 
 def _as_maintenance(error: WireError, version: Version) -> WireError:
+    """Convert a denial to the code and text that Maintenance has before 3.6."""
     if version >= Version(3, 6):
         return error
     text = error.message.replace("etcdserver: user name not", "auth: user not")

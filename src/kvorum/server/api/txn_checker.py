@@ -35,16 +35,16 @@ class TxnChecker:
         if checks.is_small(lookups):
             for lookup in lookups:
                 if isinstance(lookup, Compare):
-                    self._store.kv_at(lookup.key, self._store.revision)
+                    self._store.kv_at(lookup.key, self._store.revision)  # raises on damage
             return True
         if self._range_reader.is_busy:
             return False
-        work = self._store.work
+        work_before = self._store.work
         try:
             with closing(DryRun(self._store, request, lookups)) as dry_run:
                 return dry_run.step()
         finally:
-            self._range_reader.charge(self._store.work - work)
+            self._range_reader.charge(self._store.work - work_before)
 
     async def check_read_work(self, request: TxnRequest, lookups: Sequence[checks.Lookup]) -> None:
         """Reject a transaction that would block apply for too long, or return too much.

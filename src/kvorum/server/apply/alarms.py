@@ -26,21 +26,20 @@ class Alarms:
         self.reload(backend)
 
     def reload(self, backend: Backend) -> None:
-        """Reload the alarms from `backend`."""
         self._backend = backend
         self._active: set[Alarm] = set()
         for rows in backend.scan(ALARM):
             for key, _ in rows:
                 alarm = AlarmMember.FromString(key)
                 self._active.add((alarm.memberID, alarm.alarm))
-        self._note()
+        self._update_flags()
 
     def activate(self, alarm: Alarm) -> None:
         """Raise an alarm. Idempotent."""
         if alarm not in self._active:
             self._active.add(alarm)
             self._backend.put(ALARM, _key(alarm), b"")
-            self._note()
+            self._update_flags()
 
     def deactivate(self, alarm: Alarm) -> bool:
         """Disarm an alarm. Returns False if it was not active."""
@@ -48,7 +47,7 @@ class Alarms:
             return False
         self._active.remove(alarm)
         self._backend.delete(ALARM, _key(alarm))
-        self._note()
+        self._update_flags()
         return True
 
     def active(self, kind: int = NONE) -> list[Alarm]:
@@ -58,7 +57,7 @@ class Alarms:
             key=lambda alarm: (alarm[1], alarm[0]),
         )
 
-    def _note(self) -> None:
+    def _update_flags(self) -> None:
         kinds = {kind for _, kind in self._active}
         self.no_space = NOSPACE in kinds
         """NOSPACE is active on some member. Checked on every write."""
@@ -66,7 +65,6 @@ class Alarms:
 
 
 def alarm_member(alarm: Alarm) -> AlarmMember:
-    """Convert an alarm to its protobuf message."""
     member_id, kind = alarm
     return AlarmMember(memberID=member_id, alarm=kind)  # type: ignore[arg-type]  # an enum's number
 

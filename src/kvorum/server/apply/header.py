@@ -1,5 +1,7 @@
 """The encoded ResponseHeader. Every response has one, so it is built from cached parts.
 
+    0a length   08 cluster_id  10 member_id (`_head`)   18 revision   20 raft_term (`_tail`)
+
 Source: docs/facts/client.md, "Messages".
 """
 
@@ -30,7 +32,7 @@ class Headers:
         if high != self._high:
             self._high = high
             last = varint(high) + self._tail
-            size = len(self._head) + 3 + len(last)
+            size = len(self._head) + 3 + len(last)  # 3: the revision's tag and its first two bytes
             self._start = b"\x0a%c%b\x18" % (size, self._head)
             self._end = last
         if high:

@@ -38,7 +38,6 @@ class ApplyLoop:
             rejected.
         wal_barrier: see `WalWriter.barrier`.
         counters: records apply latency.
-        slow: logs slow applies.
     """
 
     def __init__(
@@ -74,7 +73,7 @@ class ApplyLoop:
     def apply(self, batch: list[Entry]) -> None:
         """Apply a batch. This is the write hot path: invariants are checked once per batch."""
         progress, pop = self._applied, self._proposals.pending.pop
-        applied, limit_s = self._counters.applied, self._slow.limit_s
+        latencies, limit_s = self._counters.applied, self._slow.limit_s
         first, last = batch[0], batch[-1]
         # Every entry once, in order, without gaps. Otherwise this member would diverge.
         assert first.index == progress.index + 1, (first, progress.index)
@@ -107,7 +106,7 @@ class ApplyLoop:
                     pending.error = error.with_traceback(None)
                 else:
                     now_s = monotonic_s()
-                    applied[request.__class__].observe(now_s - started_s)
+                    latencies[request.__class__].observe(now_s - started_s)
                     if now_s - started_s > limit_s:
                         self._slow.applied(now_s - started_s, data, response)
                 completed.append(pending)

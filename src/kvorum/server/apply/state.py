@@ -332,8 +332,8 @@ class State:
         self._log.info("finished scheduled compaction", **fields)
         if self._options.version >= STORAGE_VERSION_SINCE and compaction.made is not None:
             value, previous, revision, _ = compaction.made
-            hashed = {"revision": revision, "compact_revision": previous}
-            self._log.info("storing new hash", hash=value, **hashed)
+            hash_fields = {"revision": revision, "compact_revision": previous}
+            self._log.info("storing new hash", hash=value, **hash_fields)
 
     # The cluster version.
 
@@ -386,10 +386,11 @@ class State:
         self._is_preparing_downgrade = True
 
     def _resume_downgrade(self) -> None:
-        """Prepare again after a restart, which may have come before the report."""
+        """Prepare again after a restart, which may have come before `report_downgrade`."""
         target, version = self.cluster.downgrade_target, self.cluster.version
         if target is None or version is None or self._options.version <= target:
             return
+        # Since 3.6 the preparation waits until the cluster version has dropped.
         if version < LOWERED_FIRST_SINCE or version <= target:
             self.prepare_downgrade()
 

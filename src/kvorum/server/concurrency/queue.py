@@ -105,7 +105,7 @@ class Queue:
         if self._error is not None:
             raise self._error
         turn: Turn = self._loop.create_future()
-        if created <= self._seen and self._created.get(key) != created:
+        if created <= self._seen and self._created.get(key) != created:  # deleted already
             turn.set_result(False)
             return turn
         self._turns.setdefault(key, {})[turn] = created
@@ -122,7 +122,6 @@ class Queue:
                 del self._turns[key]
 
     def fail(self, error: Exception) -> None:
-        """Fail every waiter with `error`."""
         for turns in self._turns.values():
             for turn in turns:
                 if not turn.done():
@@ -231,11 +230,12 @@ class Queue:
             if oldest and created != oldest:  # one transaction may have created several
                 break
             oldest = created
-            for turn, known in self._turns.get(key, {}).items():
-                if known == created:
+            for turn, expected in self._turns.get(key, {}).items():
+                if expected == created:
                     _resolve(turn, True)
 
     def _lose(self, key: bytes, revision: int) -> None:
+        """Tell the waiters of a key that was deleted at `revision`, but not of a later one."""
         for turn, created in self._turns.get(key, {}).items():
             if created < revision:
                 _resolve(turn, False)

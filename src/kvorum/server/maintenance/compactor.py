@@ -132,7 +132,6 @@ class ByRevision:
 
 
 def rule_of(retention: Retention, clock_ns: Callable[[], int]) -> Rule:
-    """Return the policy for a retention setting."""
     if retention.mode == REVISION:
         return ByRevision(retention.amount)
     return Periodic(retention.amount, clock_ns)
@@ -142,11 +141,8 @@ class Compactor:
     """Polls a policy and proposes the compactions that are due.
 
     Args:
-        rule: the policy.
-        revision: returns the current revision.
         is_leader: returns whether this member is the leader, which alone compacts.
         compact: proposes a compaction; raises WireError.
-        sleep: waits for a number of seconds.
         clock_ns: a monotonic clock, for logged durations.
     """
 

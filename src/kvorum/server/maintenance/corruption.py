@@ -152,11 +152,11 @@ class CorruptionChecker:
 
     async def _check_compaction(self, ours: CompactionHash) -> bool:
         """Compare one compaction hash. Returns True if older ones need no check."""
-        others = len(self._cluster.members()) - 1
-        if not others:
+        peer_count = len(self._cluster.members()) - 1
+        if not peer_count:
             return False
         by_hash: dict[int, list[int]] = {ours.value: [self._member_id]}
-        checked = 0
+        compared_count = 0
         for theirs in await self._fetch_peer_hashes(ours.revision):
             if theirs.compact_revision != ours.compact_revision:
                 self._log.warn(
@@ -165,14 +165,14 @@ class CorruptionChecker:
                     reason="the peer's CompactRevision doesn't match leader's",
                 )
                 continue
-            checked += 1
+            compared_count += 1
             by_hash.setdefault(theirs.value, []).append(theirs.member_id)
         if len(by_hash) == 1:
-            if checked == others:
+            if compared_count == peer_count:
                 self._checked_revision = max(self._checked_revision, ours.revision)
                 self._log.info(
                     "successfully checked hash on whole cluster",
-                    number_of_peers_checked=checked,
+                    number_of_peers_checked=compared_count,
                     revision=ours.revision,
                     compactRevision=ours.compact_revision,
                 )
@@ -185,7 +185,7 @@ class CorruptionChecker:
                 reason="without a live key, a member that has yet to compact has another hash",
             )
             return False
-        await self._accuse(ours, by_hash, quorum=(others + 1) // 2 + 1)
+        await self._accuse(ours, by_hash, quorum=(peer_count + 1) // 2 + 1)
         return True
 
     async def _accuse(

@@ -53,11 +53,8 @@ class IndexSaver:
     """Saves a store's key index when it is due. Call `round` periodically.
 
     Args:
-        store: the MVCC store.
         path: the index file.
-        fsync: whether to fsync it.
         failed: called with a fatal error.
-        log: the logger.
     """
 
     def __init__(
@@ -157,9 +154,9 @@ class IndexSaver:
             return
         store.backend.set_stamp((store.backend.stamp or b"")[-MARK_BYTES:] + mark)
         batch = store.backend.expedite()
-        work = self._path.with_name(f"{TEMP_PREFIX}.keys.{mark.hex()}")
+        temporary = self._path.with_name(f"{TEMP_PREFIX}.keys.{mark.hex()}")
         try:
-            await self._write(saving, work)
+            await self._write(saving, temporary)
             saving.close()
             if is_last:
                 store.backend.commit()
@@ -167,14 +164,14 @@ class IndexSaver:
                 await asyncio.sleep(COMMIT_POLL_S)
             if saving.is_void:
                 return
-            await asyncio.to_thread(self._install, work)
+            await asyncio.to_thread(self._install, temporary)
         except (OSError, CommitFailedError, CorruptionError) as error:
             name_files(error)
             self._log.warn("failed to save the key index", path=str(self._path), error=error)
             return
         finally:
             saving.close()
-            discard(work)
+            discard(temporary)
         if saving.is_void:
             return  # the replacement database lacks the mark
         store.saved_revision = saving.revision
@@ -187,25 +184,25 @@ class IndexSaver:
         )
 
     async def _write(self, saving: Saving, work: Path) -> None:
-        """Write the file, unless the store is replaced meanwhile."""
+        """Write the file. It stays incomplete if a snapshot or a compaction voids `saving`."""
         with ExitStack() as stack:
             # The thread would create the file even after a cancellation.
             creating = asyncio.to_thread(
                 lambda: stack.enter_context(open(work, "xb", opener=open_private))
             )
             file = await run_to_completion(creating)
-            chunks, waiting = saving.chunks(), bytearray()
+            chunks, unwritten = saving.chunks(), bytearray()
             while not saving.is_void:
                 chunk = next(chunks, None)
                 if chunk is None:
                     break
-                waiting += chunk
-                if len(waiting) < WRITE_BYTES:
+                unwritten += chunk
+                if len(unwritten) < WRITE_BYTES:
                     await self._next_turn()
                 else:
-                    await asyncio.to_thread(file.write, waiting)
-                    waiting = bytearray()
-            await asyncio.to_thread(self._finish, file, waiting)
+                    await asyncio.to_thread(file.write, unwritten)
+                    unwritten = bytearray()
+            await asyncio.to_thread(self._finish, file, unwritten)
 
     def _finish(self, file: BinaryIO, rest: bytearray) -> None:
         file.write(rest)

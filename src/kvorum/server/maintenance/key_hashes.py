@@ -58,6 +58,7 @@ class KeyHashes:
         if revision > 0:  # for a compaction, 0 is a real revision and not "current"
             if revision <= store.compact_revision and store.rules.hash_compactions:
                 store.compaction_hashes.enabled = True
+            # Help a compaction at this revision to finish its hash.
             while any(
                 compaction.revision == revision and compaction.is_hashing
                 for compaction in store.compactions
@@ -89,7 +90,7 @@ class KeyHashes:
             if not run.waiters:
                 job.close()
                 del self._runs[cache_key]
-        if not run.is_done:
+        if not run.is_done:  # a leader's snapshot or a compaction has taken its rows away
             return await self.at(revision)
         self._counters.hash_kv_s.observe(monotonic_s() - started_s)
         return Hashed(job.result(), job.compact_revision, job.revision, job.is_settled)

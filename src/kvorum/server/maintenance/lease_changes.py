@@ -52,14 +52,14 @@ class UnappliedLeaseChanges:
         start = max(applied, self._scanned_index, log.first_index() - 1)
         if start < last_index:
             self._by_lease = {
-                known: unapplied
-                for known, changes in self._by_lease.items()
+                known_id: unapplied
+                for known_id, changes in self._by_lease.items()
                 if (unapplied := [one for one in changes if one.entry_index > applied])
             }
             for page in log.pages(start + 1, last_index + 1, PAGE_BYTES):
                 for entry in page:
-                    for named, change in _changes_in(entry):
-                        self._by_lease.setdefault(named, []).append(change)
+                    for named_id, change in _changes_in(entry):
+                        self._by_lease.setdefault(named_id, []).append(change)
             self._scanned_index = last_index
         return [one for one in self._by_lease.get(lease_id, ()) if one.entry_index > applied]
 

@@ -119,7 +119,7 @@ class NospaceRecovery:
             return
         compacted = {state.compacted for state in states.values()}
         if len(compacted) > 1 or 0 in compacted:
-            return  # a compaction is still running
+            return  # a compaction has not begun everywhere, or is running (0)
         for member, state in full.items():
             part = state.in_use / state.quota
             if part >= DATA_MAX:
@@ -138,7 +138,7 @@ class NospaceRecovery:
         self._tried_s = monotonic_s()
 
     async def _try_filled(self, member: Member, part: float) -> None:
-        """Ask again and again: only the member knows whether its attempt has succeeded."""
+        """Ask a member above `DATA_MAX` every `RETRY_S`: only it knows if that is in vain."""
         if monotonic_s() < self._asked_s.get(member.id, -math.inf) + RETRY_S:
             self._log_once(f"the data of {member.name} uses {part:.0%} of its quota", _FILLED)
         elif self._is_leader():

@@ -25,11 +25,7 @@ HOUR_S: Final = 3600.0
 
 
 class QuotaForecast:
-    """Samples the database size. Call `poll` every `POLL_INTERVAL_S`.
-
-    Args:
-        sizes: returns the current sizes.
-    """
+    """Samples the database size. Call `poll` every `POLL_INTERVAL_S`."""
 
     def __init__(self, sizes: Callable[[], Sizes], log: Logger) -> None:
         self._sizes = sizes

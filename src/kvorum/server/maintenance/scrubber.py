@@ -98,7 +98,7 @@ class Scrubber:
                 except OSError as error:
                     self._log.warn("failed to scrub the database", error=error)
                 ended_s = monotonic_s()
-                await asyncio.sleep(max(POLL_S, ended_s - started_s))
+                await asyncio.sleep(max(POLL_S, ended_s - started_s))  # rest as long as it took
                 while not self._is_due(ended_s):  # noqa: ASYNC110
                     await asyncio.sleep(POLL_S)
         except StoppedError:
@@ -117,10 +117,11 @@ class Scrubber:
         backend = self._backend
         if self._quota_bytes and backend.size() >= QUOTA_SHARE * self._quota_bytes:
             return False
+        # One reader is always open: the backend's own.
         return backend.open_readers() == 1 and not backend.is_rewriting and self._may_write()
 
     async def scrub(self) -> None:
-        """Check every page of every bucket once."""
+        """Check every page of every bucket once. A clean pass ends the state of damage."""
         reports_count = self._damage.reports_count
         if self._damage.is_known:
             await self._mark_lost_rows()

@@ -44,7 +44,6 @@ class DowngradeManager:
         version: this member's version.
         propose: proposes a request of the member's own.
         wait_linearizable: the linearizable read barrier.
-        is_leader: returns whether this member is the leader.
         member_versions: fetches each member's server version; None if unavailable.
     """
 

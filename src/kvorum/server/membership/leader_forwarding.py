@@ -82,6 +82,7 @@ class LeaderForwarder:
         self._timeout_s = timeout_s
         self._poller = Poller()
         self._responses = 0
+        """The responses to all calls. A new one lets the calls that wait try again."""
         self._next_retry_s = 0.0
 
     async def lease_renew(self, lease_id: int, authorize: Callable[[], None] = lambda: None) -> int:
@@ -145,6 +146,7 @@ class LeaderForwarder:
         refusal: Callable[[PeerRefusedError], WireError | None],
         authorize: Callable[[], None] = lambda: None,
     ) -> T:
+        """Call the leader until it responds. `refusal` returns a final error, or None to retry."""
         try:
             async with asyncio.timeout(self._timeout_s):
                 while not self._stopping.is_set():
@@ -187,6 +189,7 @@ class LeaderForwarder:
         await self._poller.wait_until(is_due)
 
     def _take_retry(self) -> bool:
+        """Return True for one call every `RETRY_S`, which then tries again."""
         now_s = monotonic_s()
         if now_s < self._next_retry_s:
             return False

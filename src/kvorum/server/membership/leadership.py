@@ -47,9 +47,7 @@ class LeadershipNode(Protocol):
         ...
 
     def transfer_leader(self, member_id: int, followers: Collection[int] = ()) -> None: ...
-    def is_transferring(self) -> bool:
-        """Return whether a leadership transfer is in progress."""
-        ...
+    def is_transferring(self) -> bool: ...
 
     def matched(self) -> dict[int, int]:
         """Return each member's match index."""
@@ -123,7 +121,7 @@ class Leadership:
     def timeout_error(self, started_s: float) -> WireError:
         """Return the most specific timeout error for a request that started at `started_s`."""
         elected_s, window_s = self._elected_s, 2 * self._options.election_timeout_s
-        if elected_s - window_s < started_s < elected_s:
+        if elected_s - window_s < started_s < elected_s:  # it began just before an election
             return TimeoutLeaderFailError()
         leader_id = self._node.leader_id()
         connectivity = self._connectivity
@@ -181,7 +179,7 @@ class Leadership:
             return
         transferee = min(
             (one for one in self._reachable_voters() if matched.get(one.id, 0) >= first_index - 1),
-            key=lambda one: (one.id <= self._damage_transferee_id, one.id),
+            key=lambda one: (one.id <= self._damage_transferee_id, one.id),  # the next higher ID
             default=None,
         )
         if transferee and self._start_transfer(transferee, "this member is damaged"):

@@ -28,7 +28,6 @@ class ClusterMembership:
     """A member's cluster-level components. It keeps the transport's peers up to date.
 
     Args:
-        transport: the peer transport.
         queries: the peer API client; None without a network.
         client_urls: this member's advertised client URLs.
         stopping: set at shutdown.
@@ -97,7 +96,6 @@ class ClusterMembership:
             transport.add_peer(member.id, member.peer_urls)
 
     def start(self, every: Every) -> None:
-        """Start the periodic tasks."""
         every(self._options.election_timeout_s, self.leadership.count_leaderless)
         if self._options.downgrade_check_time_s:
             every(self._options.downgrade_check_time_s, self.downgrading.round)

@@ -76,7 +76,6 @@ class Reconfiguration:
     """Validates, proposes and awaits membership changes.
 
     Args:
-        own_id: this member.
         strict: reject changes that risk the quorum (`--strict-reconfig-check`).
         version: the emulated version, which selects the rules.
         timeout_s: the timeout of a change.

@@ -74,7 +74,6 @@ class SlowRequests:
         self._log.warn("cancelled a large response", reason=reason, request=text)
 
     def record_stall(self, took_s: float, by: str) -> None:
-        """Record and log an event loop stall."""
         self._counters.loop_stalls_s[by].observe(took_s)
         self._log.warn("the event loop was blocked", took=duration_text(took_s), by=by)
 

@@ -115,9 +115,8 @@ class HeartbeatThread:
         self._beat_s = now_s
         if late_s >= self._report_threshold_s:
             polled_s = len(samples) * self._interval_s
-            is_sampled = (
-                polled_s > min(late_s, STALL_S_MAX) / 4
-            )  # the thread may have been delayed too
+            # The thread may have been delayed too. Its samples must cover a quarter of the stall.
+            is_sampled = polled_s > min(late_s, STALL_S_MAX) / 4
             self._on_stall(late_s, max(samples, key=samples.count) if is_sampled else UNSEEN)
 
     def rebuild(self) -> None:

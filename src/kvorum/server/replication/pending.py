@@ -42,7 +42,6 @@ class PendingTable:
         self._by_data[data] = proposal
 
     def fail(self, data: bytes, error: WireError) -> None:
-        """Fail the proposal of `data`."""
         pending = self._by_data.pop(data, None)
         if pending is not None:
             pending.fail(error)

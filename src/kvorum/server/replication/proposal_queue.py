@@ -45,6 +45,7 @@ class ProposalQueue:
     def __init__(self, pending: PendingTable) -> None:
         self.limits = ProposalLimits()
         self.batch: list[bytes] = []
+        """The proposals that `take` may give to the core."""
         self.backlog: deque[bytes] = deque()
         """The proposals that wait for a window, oldest first."""
         self._window = WINDOW_MAX
@@ -57,7 +58,7 @@ class ProposalQueue:
         self._leader_terms: dict[bytes, int] = {}
         """Proposals that only this member may append, and the term in which it may."""
         self._forwarded: dict[bytes, tuple[int, float]] = {}
-        """Proposals of followers, with the term and the time until which those wait."""
+        """Proposals of followers, each with the term and the deadline that end its wait."""
 
     def add(self, data: bytes) -> None:
         """Queue a proposal of this member.
@@ -134,39 +135,39 @@ class ProposalQueue:
                 if bound_term != led_term:
                     self._pending.fail(data, NotLeaderError())
         awaited: list[bytes] = []
-        count = 0
+        taken_count = 0
         for data in self.batch:
-            count += 1
-            until = self._forwarded.get(data)
-            if until is None:
+            taken_count += 1
+            wait_ends = self._forwarded.get(data)
+            if wait_ends is None:
                 is_awaited = self._pending.mark_sent(data, term)
             else:
-                is_awaited = until[0] == led_term and now_s < until[1]
+                is_awaited = wait_ends[0] == led_term and now_s < wait_ends[1]
             if is_awaited:
                 awaited.append(data)
                 room_bytes -= len(data)
                 if room_bytes <= 0 or len(awaited) == room_count:
                     break
-        self._remove_first(count)
+        self._remove_first(taken_count)
         return awaited
 
     def tick(self, now_s: float) -> None:
         self._drop_abandoned(now_s)
         self._ticks += 1
         if self._ticks % REOPEN_TICKS == 0:
-            self._window_index = -1
+            self._window_index = -1  # `open_window` then sees a log that has grown
 
     def _drop_abandoned(self, now_s: float) -> None:
         """Free the oldest proposals once they have timed out, so that they reject no new one."""
         while self.backlog and self._pending.awaited(self.backlog[0]) is None:
             self._size_bytes -= len(self.backlog.popleft())
-        count = 0
+        dropped_count = 0
         for data in self.batch:
-            until = self._forwarded.get(data)
-            if self._pending.has(data) or (until is not None and now_s < until[1]):
+            wait_ends = self._forwarded.get(data)
+            if self._pending.has(data) or (wait_ends is not None and now_s < wait_ends[1]):
                 break
-            count += 1
-        self._remove_first(count)
+            dropped_count += 1
+        self._remove_first(dropped_count)
 
     def _remove_first(self, count: int) -> None:
         if count == len(self.batch) and not self.backlog:

@@ -61,7 +61,7 @@ class _Confirmation(_CatchUp):
     __slots__ = ()
 
     def on_read_index(self, index: int) -> None:
-        self.reads.respond_at(0, self)
+        self.reads.respond_at(0, self)  # index 0 is always applied
 
 
 class Reads:
@@ -69,7 +69,6 @@ class Reads:
 
     Args:
         node: provides the read index.
-        applied: the applied index.
         timeout_s: how long a read may wait.
         slow: logs slow and timed-out reads.
         long: runs the reads that are not answered inline.
@@ -159,8 +158,8 @@ class Reads:
         ):
             read = waiting.popleft()
             if not read.future.done():
-                known = self._node.raw.raft.lead != 0
-                self._slow.no_read_index(self._timeout_s, has_leader=known)
+                has_leader = self._node.raw.raft.lead != 0
+                self._slow.no_read_index(self._timeout_s, has_leader=has_leader)
                 read.future.set_exception(RequestTimeoutError())
         # A member that cannot apply would otherwise keep them all.
         self._behind = [(index, read) for index, read in self._behind if not read.future.done()]
@@ -172,11 +171,10 @@ class Reads:
         They would see later writes. On this error, clients log in and retry.
         """
         for read in self._waiting:
-            if read.request is not None and not read.future.done():
+            if read.request is not None and not read.future.done():  # None: it only waits
                 read.future.set_exception(UserEmptyError())
 
     def fail_all(self, error: WireError) -> None:
-        """Fail all waiting reads."""
         while self._waiting:
             future = self._waiting.popleft().future
             if not future.done():
@@ -208,14 +206,13 @@ class Reads:
             return
         future.set_result(response)
         ended_s, limit_s = monotonic_s(), self._slow.limit_s
+        # Log a read that only its wait has made slow. Otherwise `respond` has logged it.
         if (
             ended_s - read.requested_s > limit_s >= ended_s - started_s
             and request is not None
             and isinstance(response, bytes)  # a long read logs itself
         ):
-            self._slow.read(
-                ended_s - read.requested_s, request, response
-            )  # else `respond` logged it
+            self._slow.read(ended_s - read.requested_s, request, response)
 
 
 def _empty_response(_: None) -> bytes:

@@ -71,6 +71,7 @@ class SnapshotTrigger:
         # After a start from the WAL's record alone, stock 3.6 needs a file again.
         self._is_requested = self._index not in {0, *self._files.indexes()}
         self._leaves_log = False
+        """Whether the log is dropped up to the requested snapshot; see `want`."""
         self._is_taking_requested = False
         """Whether the snapshot that is sealed or being written was requested."""
         self._sealed: _Sealed | None = None

@@ -46,7 +46,7 @@ class TransferNotice:
         is_announced, self.transferee = self.transferee != 0, transferee
         if is_announced:
             return []  # repeated requests must not postpone the transfer
-        notices = [one for one in self._raw.heartbeat_messages() if one.to in followers]
+        notices = [beat for beat in self._raw.heartbeat_messages() if beat.to in followers]
         for notice in notices:
             notice.context = NOTICE
         self._announced_term = raft.term

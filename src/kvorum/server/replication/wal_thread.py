@@ -135,10 +135,10 @@ class WalWriter:
                     self._work(job)
                     continue
                 jobs, other = self._append(job)
-                for one in jobs:
-                    if one.written is not None:
-                        one.written.set()
-                self._call_on_loop(self._finish, [one.done for one in jobs])
+                for append in jobs:
+                    if append.written is not None:
+                        append.written.set()
+                self._call_on_loop(self._finish, [append.done for append in jobs])
                 if other is not None:
                     self._work(other)
         except BaseException as error:
@@ -166,7 +166,7 @@ class WalWriter:
                 jobs.append(job)
                 continue
             if job is None:
-                self._queue.put(None)
+                self._queue.put(None)  # `_run` must see the stop
             else:
                 other = job
             break

@@ -91,7 +91,7 @@ class FairSemaphore:
                 self._release()  # the slot was granted just now
             raise
         finally:
-            del waiter  # as above
+            del waiter  # as in `run`
 
     def _remove(self, user: Hashable, waiter: asyncio.Future[None]) -> None:
         del self._waiting[user][waiter]
@@ -100,6 +100,7 @@ class FairSemaphore:
             del self._waiting[user]
 
     def _evict(self, user: Hashable) -> None:
+        """Fail the newest waiter of the longest queue, or raise if `user`'s would be as long."""
         longest = max(self._waiting, key=lambda name: len(self._waiting[name]), default=user)
         if len(self._waiting.get(longest, ())) <= len(self._waiting.get(user, ())) + 1:
             raise TooManyRequestsError

@@ -85,11 +85,11 @@ class RangeReader:
 
     def charge(self, work: int) -> None:
         """Count work that was done inline in this iteration of the loop."""
-        if work and not self._turn_work:
+        if work and not self._turn_work:  # the first in this iteration
             asyncio.get_running_loop().call_soon(self._end_turn)
             self._turn_end_s = read_deadline_s(TURN_STEPS_MAX)
         elif work and monotonic_s() >= self._turn_end_s:
-            work = TURN_WORK_MAX
+            work = TURN_WORK_MAX  # the time is up, so further reads must wait
         self._turn_work += work
 
     def _end_turn(self) -> None:
@@ -114,13 +114,13 @@ class RangeReader:
         if self._turn_work > TURN_WORK_MAX or (has_long_work() and _is_list(store, request)):
             store.counters.ranges += 1
             return self._long_read(request)
-        work = store.work
+        work_before = store.work
         try:
             response = requests.range_inline(store, request, self._header_at(store.revision))
         except WireError:
             self._failed_s.observe(monotonic_s() - started_s)
             raise
-        self.charge(store.work - work)
+        self.charge(store.work - work_before)
         if response is None:
             return self._long_read(request)
         took_s = monotonic_s() - started_s
@@ -130,12 +130,12 @@ class RangeReader:
         return response
 
     def txn(self, request: TxnRequest) -> bytes | LongRead:
-        started_s, work = monotonic_s(), self._store.work
+        started_s, work_before = monotonic_s(), self._store.work
         try:
             waits = self.is_busy or (has_long_work() and _has_list(self._store, request))
             response = None if waits else self._txn_inline(request)
         finally:
-            self.charge(self._store.work - work)
+            self.charge(self._store.work - work_before)
         if response is None:
             return self._long_read(request)
         took_s = monotonic_s() - started_s

@@ -159,6 +159,7 @@ class _Job:
     def __init__(self, read: LongRead, name: bytes) -> None:
         self.read = read
         self.name = name
+        """The request's type and bytes, and `streamed`: equal reads have the same name."""
         self.waiters: dict[asyncio.Future[LongResponse], LongRead] = {}
         self.clients: dict[Hashable, None] = {}
         """The clients that wait for it. It is in a lane of each, and advances in their turns."""
@@ -179,7 +180,6 @@ class LongReads:
     """Runs long reads within the memory budget.
 
     Args:
-        store: the MVCC store.
         ended: called with the duration, request and result of each finished read.
         bytes_max: the memory budget.
         dropped: called with the request and the reason of each response that is cancelled.
@@ -375,7 +375,7 @@ class LongReads:
             queued[client] = queued.pop(client)  # to the end
             job = next(iter(queued[client]))
             size = job.held_bytes
-            self._grow(job, -size)
+            self._grow(job, -size)  # with a slot, its bytes no longer count as starting
             job.slot = lane
             self._grow(job, size)
             self._in_slots.append(job)
@@ -411,6 +411,7 @@ class LongReads:
             call_in_turn(partial(self._turn, lane), lane[0])
 
     def _turn(self, lane: _Lane) -> None:
+        """Step the lane's next job that has room, then bound the memory of jobs without a slot."""
         self._scheduled.remove(lane)
         jobs = self._lanes[lane[1]].get(lane[0])
         if jobs is None:
@@ -468,7 +469,7 @@ class LongReads:
             except WireError as error:
                 future.set_exception(error.with_traceback(None))
         if not job.waiting():
-            self._fail(job, LongReadRefusedError())
+            self._fail(job, LongReadRefusedError())  # this only removes it: nobody waits
             return False
         job.reloads = self._store.reloads
         job.head, job.steps = job.read.begin(job.read.streamed)

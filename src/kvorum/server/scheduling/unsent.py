@@ -26,6 +26,7 @@ class _Shared:
         self.body = body
         self.payers = Counter(payers)
         self.receivers = self.shares = len(payers)
+        """`shares` stays fixed, so that a receiver is refunded what it was charged."""
 
     def is_worth_dropping(self) -> bool:
         added_bytes = self.receivers * _buffer_bytes(self.body) if self.body.is_whole else 0

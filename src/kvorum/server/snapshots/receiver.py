@@ -110,7 +110,7 @@ def remove_unfinished(directory: Path, newest_index: int) -> None:
     although its database is gone. So a power loss must not bring it back.
     """
     for path in directory.glob(f"{_HEX_16}-{_HEX_16}.snap"):
-        if int(path.stem[17:], 16) > newest_index:
+        if int(path.stem[17:], 16) > newest_index:  # the name is TERM-INDEX
             path.unlink()
             fsync_directory(directory)
 

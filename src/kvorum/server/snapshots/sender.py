@@ -172,8 +172,6 @@ class SnapshotSources:
     """A member's open snapshot streams.
 
     Args:
-        backend: the database.
-        log: the logger.
         times_s: records the duration of completed streams.
     """
 
