@@ -44,7 +44,6 @@ def encode_change(change: ConfChange | ConfChangeV2) -> Entry:
 
 
 def leaves_joint(change: ConfChangeV2) -> bool:
-    """Return whether the change leaves a joint configuration."""
     return not change.changes and change.transition == ConfChangeTransition.AUTO
 
 
@@ -150,7 +149,7 @@ def configuration_of(state: ConfState) -> Configuration:
 def _apply(config: Configuration, changes: Iterable[ConfChangeSingle]) -> Configuration:
     """Apply the changes in order to the incoming voters and the learners."""
     voters, learners = set(config.voters), set(config.learners)
-    waiting = set(config.learners_next)
+    learners_next = set(config.learners_next)
     for change in changes:
         node = change.node_id
         if change.type not in _KNOWN_TYPES:
@@ -161,18 +160,18 @@ def _apply(config: Configuration, changes: Iterable[ConfChangeSingle]) -> Config
             continue
         voters.discard(node)
         learners.discard(node)
-        waiting.discard(node)
+        learners_next.discard(node)
         if change.type == ConfChangeType.ADD_NODE:
             voters.add(node)
         elif change.type == ConfChangeType.ADD_LEARNER_NODE:
             # An outgoing voter cannot also be a learner until the joint configuration is left.
-            (waiting if node in config.outgoing else learners).add(node)
+            (learners_next if node in config.outgoing else learners).add(node)
     if not voters:
         raise ConfChangeError("removed all voters")
     return Configuration(
         voters=frozenset(voters),
         outgoing=config.outgoing,
         learners=frozenset(learners),
-        learners_next=frozenset(waiting),
+        learners_next=frozenset(learners_next),
         auto_leave=config.auto_leave,
     )

@@ -298,7 +298,6 @@ class Raft:
     # -- input -------------------------------------------------------------------------------
 
     def tick(self) -> None:
-        """Advance the logical clock by one tick."""
         if self.restart_ticks:
             self.restart_ticks -= 1
         if self.role is StateRole.LEADER:

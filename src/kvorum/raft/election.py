@@ -112,20 +112,20 @@ def campaign(raft: Raft, kind: Campaign) -> None:
     if kind is Campaign.PRE_ELECTION:
         raft.become_pre_candidate()
         term = raft.term + 1
-        ask, answer_ = MessageType.PRE_VOTE, MessageType.PRE_VOTE_RESP
+        request_type, response_type = MessageType.PRE_VOTE, MessageType.PRE_VOTE_RESP
     else:
         raft.become_candidate()
         term = raft.term
-        ask, answer_ = MessageType.VOTE, MessageType.VOTE_RESP
+        request_type, response_type = MessageType.VOTE, MessageType.VOTE_RESP
     context = TRANSFER_CONTEXT if kind is Campaign.TRANSFER else None
     for voter in sorted(raft.tracker.config.all_voters):
         if voter == raft.id:
             # Counted on delivery, after the vote has been stored.
-            raft.send(Message(answer_, voter, term=term))
+            raft.send(Message(response_type, voter, term=term))
             continue
         raft.send(
             Message(
-                ask,
+                request_type,
                 voter,
                 term=term,
                 index=raft.log.last_index,
@@ -159,13 +159,13 @@ def handle_vote_request(raft: Raft, message: Message) -> None:
     have no quorum without it (etcd issue 10998).
     """
     pre_vote = message.type == MessageType.PRE_VOTE
-    answer_ = MessageType.PRE_VOTE_RESP if pre_vote else MessageType.VOTE_RESP
-    free = (
+    response_type = MessageType.PRE_VOTE_RESP if pre_vote else MessageType.VOTE_RESP
+    is_free = (
         raft.vote == message.from_
         or (raft.vote == NO_MEMBER and raft.lead == NO_MEMBER)
         or (pre_vote and message.term > raft.term)
     )
-    granted = free and raft.log.is_up_to_date(message.index, message.log_term)
+    granted = is_free and raft.log.is_up_to_date(message.index, message.log_term)
     raft.emit(
         TraceKind.VOTE_GRANTED if granted else TraceKind.VOTE_REFUSED,
         to=message.from_,
@@ -174,13 +174,13 @@ def handle_vote_request(raft: Raft, message: Message) -> None:
         index=message.index,
         own_log_term=raft.log.last_term,
         own_index=raft.log.last_index,
-        is_vote_free=free,
+        is_vote_free=is_free,
     )
     if not granted:
-        raft.send(Message(answer_, message.from_, term=raft.term, reject=True))
+        raft.send(Message(response_type, message.from_, term=raft.term, reject=True))
         return
     # Use the requested term: a pre-vote's is above this member's, and the candidate would discard a
     # response with the old one.
-    raft.send(Message(answer_, message.from_, term=message.term))
+    raft.send(Message(response_type, message.from_, term=message.term))
     if not pre_vote:
         raft.cast_vote(message.from_)

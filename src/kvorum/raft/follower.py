@@ -65,13 +65,14 @@ def _append(raft: Raft, message: Message) -> None:
     # Commit no further than this message: later local entries may not be the leader's.
     committed = log.committed
     log.commit_to(min(message.commit, last_new))
-    # If this was a probe, the leader repeats it after a heartbeat, and then gets its response.
+    # With `fewer_messages`, a new commit index alone gets no response. If it came in a probe, the
+    # leader repeats that after a heartbeat, and then gets one.
     if entries or log.committed == committed or not raft.config.fewer_messages:
         _acknowledge(raft, message.from_, last_new)
 
 
 def _check_run(message: Message) -> None:
-    """Reject entries whose indexes or terms are not consecutive."""
+    """Reject entries whose indexes have a gap, or whose terms decrease."""
     entries = message.entries
     if not entries:
         return

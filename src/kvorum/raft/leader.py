@@ -277,6 +277,7 @@ def _on_read(raft: Raft, message: Message) -> None:
 
 def _admit_read(raft: Raft, message: Message) -> None:
     index = read_index_now(raft)
+    # A follower's term in `log_term` counts as its heartbeat response; see `readonly`.
     if index is None and message.log_term == raft.term:
         acks = {raft.id: True, message.from_: True}
         if raft.tracker.config.vote_result(acks) is VoteResult.WON:

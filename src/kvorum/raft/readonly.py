@@ -71,6 +71,7 @@ class ReadQueue:
         pending = self._pending
         confirmed: list[tuple[Message, int]] = []
         if pending:
+            # `committed` finds the highest number that a quorum has, here a count of reads.
             unconfirmed_count = self._queued_total - config.committed(self._acked)
             while pending and len(pending) > unconfirmed_count:
                 confirmed.append(pending.popleft())

@@ -139,7 +139,7 @@ def note_match(raft: Raft, message: Message, progress: Progress) -> bool:
         progress.become_replicate()
     elif progress.state is ProgressState.REPLICATE:
         progress.inflights.free_to(index)
-    elif progress.match + 1 >= raft.log.first_index():
+    elif progress.match + 1 >= raft.log.first_index():  # in SNAPSHOT
         # It may have caught up through another snapshot. What matters is that this log continues
         # where its log ends.
         raft.emit(TraceKind.SNAPSHOT_CAUGHT_UP, peer=message.from_, match=progress.match)

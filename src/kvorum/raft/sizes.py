@@ -19,7 +19,6 @@ ENTRY_OVERHEAD_BYTES: Final = 24
 
 
 def payload_bytes(entries: list[Entry]) -> int:
-    """Return the total size of the entries' data."""
     total = 0
     for entry in entries:
         if entry.data is not None:

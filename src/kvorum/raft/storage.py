@@ -114,7 +114,6 @@ class MemoryStorage:
         return limit_bytes(self._entries[lo - first : hi - first], max_size)
 
     def set_hard_state(self, hard_state: HardState) -> None:
-        """Store the HardState."""
         self._hard_state = hard_state
 
     def append(self, entries: list[Entry]) -> None:
@@ -134,7 +133,7 @@ class MemoryStorage:
             raise UnavailableLogError
         elif position >= 0:
             self._entries[position:] = entries
-        elif position + len(entries) > 0:
+        elif position + len(entries) > 0:  # only the first of them are compacted
             self._entries = entries[-position:]
 
     def apply_snapshot(self, snapshot: Snapshot) -> None:
