@@ -61,13 +61,13 @@ def read_run(data: Data, offset: int, crc: int) -> Run | None:
     """Decode the run at `offset`, given the running `crc`. Returns None for the slow path."""
     try:
         records, ends = _records(data, offset)
-        found = RecordColumns.FromString(b"".join(records))
-        kinds = bytes(found.types[:])
-        if (before := kinds.find(SNAPSHOT)) >= 0:
-            records, ends = records[:before], ends[:before]
-            found = RecordColumns.FromString(b"".join(records))
-            kinds = bytes(found.types[:])
-        bodies = found.data[:]
+        columns = RecordColumns.FromString(b"".join(records))
+        kinds = bytes(columns.types[:])
+        if (snapshot_at := kinds.find(SNAPSHOT)) >= 0:
+            records, ends = records[:snapshot_at], ends[:snapshot_at]
+            columns = RecordColumns.FromString(b"".join(records))
+            kinds = bytes(columns.types[:])
+        bodies = columns.data[:]
         entries = list(compress(bodies, kinds.translate(_IS_ENTRY)))
     except DecodeError, ProtobufDecodeError, ValueError:
         return None
@@ -75,15 +75,15 @@ def read_run(data: Data, offset: int, crc: int) -> Run | None:
     if not (
         count
         and len(records) == len(kinds) == len(bodies) == count + kinds.count(STATE)
-        and list(accumulate(bodies, extend_crc, initial=crc))[1:] == found.crcs[:]
+        and list(accumulate(bodies, extend_crc, initial=crc))[1:] == columns.crcs[:]
     ):
         return None
     last = kinds.rfind(ENTRY)
-    batch_before = kinds.rfind(bytes((ENTRY, STATE)), 0, last)
+    batch_before = kinds.rfind(bytes((ENTRY, STATE)), 0, last)  # that batch's last entry
     return Run(
         entries,
         last_state=bodies[kinds.rfind(STATE)] if count < len(kinds) else None,
-        crc=found.crcs[-1],
+        crc=columns.crcs[-1],
         end=offset + ends[-1] * LENGTH_BYTES,
         entries_end=offset + ends[last] * LENGTH_BYTES,
         flushed=offset + ends[batch_before] * LENGTH_BYTES if batch_before >= 0 else 0,

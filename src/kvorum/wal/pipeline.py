@@ -24,7 +24,6 @@ class SegmentPipeline:
         self._ready: tuple[int, Path] | None = None
 
     def start(self) -> None:
-        """Start preallocating a file."""
         assert self._thread is None
         self._thread = start_or_call(self._prepare_quietly, "wal prepare")
 

@@ -37,9 +37,9 @@ ADVICE: Final = (
 UNEXPECTED_EOF: Final = "unexpected EOF"
 METADATA_BYTES_MAX: Final = 1024
 
-# Called with each record's type and data; raises DecodeError to reject it.
 READS_MAX: Final = 10
 
+# Called with each record's type and data; raises DecodeError to reject it.
 Take = Callable[[int, bytes], None]
 # Called with a run of records. Returns False to receive them one by one.
 TakeRun = Callable[[Run], bool]
@@ -140,11 +140,12 @@ class ContentsCollector:
             raise DecodeError(f"unexpected block type {kind}")
 
     def take_run(self, run: Run) -> bool:
-        last, known = run.encoded_entries[-1], self.contents.entries
+        """Take a run that the snapshot covers or that continues the log, else return False."""
+        last, collected = run.encoded_entries[-1], self.contents.entries
         if Entry.decode(last).index < self._index_base:
             self.take(ENTRY, last)  # it overwrites those of the others that the snapshot lacks
-        elif (entries := run.entries()) and entries[0].index == self._index_base + len(known):
-            known += entries
+        elif (entries := run.entries()) and entries[0].index == self._index_base + len(collected):
+            collected += entries
             self.written_index = entries[-1].index
         else:
             return False
@@ -347,7 +348,7 @@ def _read_snapshot_entries(directory: Path, from_index: int | None) -> list[WalS
     if from_index is not None:
         segments = segments_from(directory, max(from_index, segments[0].first_index), ADVICE)
     read_segments(segments, collector.take)
-    return [one for one in collector.snapshots if one.index <= collector.commit]
+    return [record for record in collector.snapshots if record.index <= collector.commit]
 
 
 def read_segments(
@@ -400,6 +401,7 @@ def _read_segment(
             if offset >= runs_from and take_run is not None:
                 run = read_run(data, offset, crc)
                 if run is not None and take_run(run):
+                    # If no batch ends within the run, the rule for a single entry applies (below).
                     flushed = run.flushed or (flushed if offset == entries_end else entries_end)
                     offset, crc, entries_end = run.end, run.crc, run.entries_end
                     runs_from = offset + 1  # the next record may be the one that has ended the run
@@ -415,16 +417,16 @@ def _read_segment(
                 torn = UNEXPECTED_EOF
                 break
             record = data[start : start + length]
-            found = read_canonical(record, crc) or _read_closely(record, crc)
-            if isinstance(found, str):
-                torn = found
+            parsed = read_canonical(record, crc) or _read_closely(record, crc)
+            if isinstance(parsed, str):
+                torn = parsed
                 break
-            kind, body, crc = found
+            kind, body, crc = parsed
             if offset == 0 and kind != CRC:
                 raise DecodeError("the segment does not start with a CRC record")
             take(kind, body)
             if kind == ENTRY:
-                if offset != entries_end:
+                if offset != entries_end:  # a new batch, so the one before it was fsynced
                     flushed = entries_end
                 entries_end = stop
             offset = stop

@@ -73,7 +73,6 @@ class WalSnapshot:
         return cls(index, term, conf_state)
 
     def matches(self, other: WalSnapshot) -> bool:
-        """Return whether both have the same index and term."""
         return self.index == other.index and self.term == other.term
 
 
@@ -108,7 +107,7 @@ class Encoder:
             if data is None:
                 data = b""
             else:
-                start = b'%b"%b' % (start, varint(len(data)))
+                start = b'%b"%b' % (start, varint(len(data)))  # the quote is 0x22, the data's tag
             crc = extend_crc(extend_crc(crc, start), data)
             start = b"\x08\x02\x10%b\x1a%b%b" % (varint(crc), varint(len(start) + len(data)), start)
             size = len(start) + len(data)
@@ -118,7 +117,6 @@ class Encoder:
 
 
 def frame(record: bytes) -> bytes:
-    """Add the length field and padding to a record."""
     return _length_field(len(record)) + record + _PADDING[-len(record) & 7]
 
 
@@ -171,18 +169,19 @@ def read_canonical(record: bytes, crc: int) -> tuple[int, bytes, int] | None:
     It is fast because it encodes the expected CRC instead of decoding the stored one.
     """
     size = len(record)
+    # The layout is `08 type 10 crc 1a length data`, with a type of one byte.
     if size < 12 or record[0] != 8 or record[1] > 7 or record[2] != 0x10:
         return None
     # A CRC has five varint bytes, or one time in sixteen four.
-    place = 9 if record[8] == 0x1A else 8
-    if record[place - 1] != 0x1A:
+    length_at = 9 if record[8] == 0x1A else 8
+    if record[length_at - 1] != 0x1A:
         return None
-    length, start = record[place], place + 1
+    length, start = record[length_at], length_at + 1
     if length >= 0x80:
-        length, start = (length & 0x7F) | (record[place + 1] << 7), place + 2
-        if record[place + 1] >= 0x80:
-            length, start = (length & 0x3FFF) | (record[place + 2] << 14), place + 3
-            if record[place + 2] >= 0x80:
+        length, start = (length & 0x7F) | (record[length_at + 1] << 7), length_at + 2
+        if record[length_at + 1] >= 0x80:
+            length, start = (length & 0x3FFF) | (record[length_at + 2] << 14), length_at + 3
+            if record[length_at + 2] >= 0x80:
                 return None
     if start + length != size:
         return None

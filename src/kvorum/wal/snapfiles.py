@@ -107,7 +107,7 @@ class SnapshotFiles:
                     path.rename(broken)
                 continue
             place = WalSnapshot(snapshot.metadata.index, snapshot.metadata.term)
-            if any(place.matches(one) for one in valid):
+            if any(place.matches(record) for record in valid):
                 return snapshot
         return None
 

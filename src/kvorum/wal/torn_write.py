@@ -44,6 +44,7 @@ Data = bytes | mmap
 _HEAD = re.compile(
     rb"\x08([\x01\x02\x03\x05])\x10[\x80-\xff]{0,4}[\x00-\x7f]\x1a([\x80-\xff]{0,7}[\x00-\x7f])"
 )
+"""A record up to its data. The groups are its type and the varint of the data's length."""
 _RECORD_START = re.compile(rb"\x08[\x02\x03\x05]\x10")
 _CHUNK_BYTES: Final = 1 << 20
 _ZEROS: Final = bytes(_CHUNK_BYTES)
@@ -68,7 +69,7 @@ def damage_of_record(data: Data, offset: int, reason: str) -> str | None:
         return None
     if not _has_empty_sector(data, start, stop):
         return reason
-    is_entry = data[start : start + 2] == b"\x08\x02"
+    is_entry = data[start : start + 2] == b"\x08\x02"  # the field `type` is ENTRY
     if _is_followed_by_later_batch(_kinds_behind(data, stop), is_entry=is_entry):
         return f"{reason}, and acknowledged records follow"
     return None
@@ -76,10 +77,10 @@ def damage_of_record(data: Data, offset: int, reason: str) -> str | None:
 
 def damage_of_end(data: Data, offset: int) -> str | None:
     """Return why the zero length field at `offset` cannot be the WAL's end, or None."""
-    found = first_written(data, offset)
-    if found is None:
+    written_at = first_written(data, offset)
+    if written_at is None:
         return None
-    if found < _sector_end(offset):
+    if written_at < _sector_end(offset):
         return "a length field is zero and a record follows"
     if _is_followed_by_later_batch(_kinds_behind(data, offset), is_entry=False):
         return "sectors are empty and acknowledged records follow"
@@ -99,7 +100,6 @@ def first_written(data: Data, offset: int) -> int | None:
 
 
 def _sector_end(offset: int) -> int:
-    """Return the end of the sector that contains `offset`."""
     return (offset // SECTOR_BYTES + 1) * SECTOR_BYTES
 
 
@@ -130,8 +130,8 @@ def _has_empty_sector(data: Data, start: int, stop: int) -> bool:
 def _kinds_behind(data: Data, offset: int) -> list[int]:
     """Return the types of the records after `offset`. Some may be missed, but none invented.
 
-    After a break in the chain, only a chain that reaches the WAL's end counts: a stored value may
-    look like WAL records, but cannot have the CRCs of what follows it here.
+    Once the running CRC breaks, records count only if they reach the WAL's end: a stored value
+    may look like WAL records, but cannot have the CRCs of what follows it here.
     """
     kinds, offset = _chain(data, offset)
     written = first_written(data, offset)
@@ -140,9 +140,9 @@ def _kinds_behind(data: Data, offset: int) -> list[int]:
     for match in _RECORD_START.finditer(data, written):
         start = match.start() - LENGTH_BYTES
         if start % 8 == 0 and start >= offset:
-            found, end = _chain(data, start)
-            if found and first_written(data, end) is None:
-                return kinds + found
+            last_kinds, end = _chain(data, start)
+            if last_kinds and first_written(data, end) is None:
+                return kinds + last_kinds
     return kinds
 
 
