@@ -34,19 +34,19 @@ def check_advertised(
     named: InitialMembers, name: str, advertised: tuple[str, ...], resolve: Resolve
 ) -> None:
     """Reject advertised peer URLs that differ from the member's in `--initial-cluster`."""
-    theirs = named[name]
-    reason = difference(advertised, theirs, resolve)
+    initial_urls = named[name]
+    reason = difference(advertised, initial_urls, resolve)
     if not reason:
         return
     joined = ",".join(advertised)
-    if unknown := [url for url in theirs if url not in advertised]:
+    if unknown := [url for url in initial_urls if url not in advertised]:
         missing = format_initial_cluster({name: unknown})
         raise ConfigError(
             f"--initial-cluster has {missing} but missing from "
             f"--initial-advertise-peer-urls={joined} ({reason})"
         )
     own = format_initial_cluster({name: advertised})
-    if unnamed := [url for url in advertised if url not in theirs]:
+    if unnamed := [url for url in advertised if url not in initial_urls]:
         raise ConfigError(
             f"--initial-advertise-peer-urls has {','.join(unnamed)} but missing from "
             f"--initial-cluster={own}"
@@ -72,14 +72,14 @@ def difference(ours: tuple[str, ...], theirs: tuple[str, ...], resolve: Resolve)
 
 def _resolved(urls: Iterable[str], resolve: Resolve) -> list[str]:
     """Return the resolved URLs, sorted. `localhost` is not resolved."""
-    found = []
+    resolved = []
     for text in urls:
         url = parse_url(text)
         if url.is_unix or url.host == "localhost":
-            found.append(text)
+            resolved.append(text)
         else:
-            found.append(f"{url.scheme}://{resolve(url.host, url.port)}")
-    return sorted(found)
+            resolved.append(f"{url.scheme}://{resolve(url.host, url.port)}")
+    return sorted(resolved)
 
 
 def _list(urls: Iterable[str]) -> str:

@@ -79,7 +79,8 @@ class Cluster:
         return min(self.version, own.cluster)
 
     def is_at_least(self, version: Version) -> bool:
-        """Return whether the cluster version is at least `version`, or still unset."""
+        """Return whether the cluster version is at least `version`, or not agreed on yet."""
+        # `MIN_CLUSTER_VERSION` is set while a member's version is unknown; see `versions`.
         return self.version is None or not MIN_CLUSTER_VERSION < self.version < version
 
     def members(self) -> list[Member]:
@@ -292,7 +293,6 @@ def add_change(request_id: int, member: Member) -> ConfChange:
 
 
 def remove_change(request_id: int, member_id: int) -> ConfChange:
-    """Build the configuration change that removes a member."""
     return _change(ConfChangeType.REMOVE_NODE, request_id, member_id, None)
 
 

@@ -94,16 +94,16 @@ def decode(data: bytes) -> Membership:
     root = gojson.loads_object(data, _WHAT).get("Root")
     if not isinstance(root, dict):
         raise DecodeError(f"{_WHAT} has no root")
-    found = Membership()
+    membership = Membership()
     for name, node in _children(root, "0", "members").items():
         member = _member(_id(name), node)
-        found.members[member.id] = member
-    found.removed = {_id(name) for name in _children(root, "0", "removed_members")}
+        membership.members[member.id] = member
+    membership.removed = {_id(name) for name in _children(root, "0", "removed_members")}
     version = _children(root, "0").get("version")
     if version is not None:
-        found.version = _version(_value(version))
-    found.user_keys = tuple(_files(_children(root, "1"), "/1"))
-    return found
+        membership.version = _version(_value(version))
+    membership.user_keys = tuple(_files(_children(root, "1"), "/1"))
+    return membership
 
 
 def _children(node: Any, *path: str) -> dict[str, Any]:
@@ -152,11 +152,11 @@ def _version(text: str) -> Version:
 
 
 def _files(children: dict[str, Any], path: str) -> list[str]:
-    found: list[str] = []
+    paths: list[str] = []
     for name, node in sorted(children.items()):
         here = f"{path}/{name}"
         if isinstance(node, dict) and node.get("Children") is not None:
-            found += _files(_children(node), here)
+            paths += _files(_children(node), here)
         else:
-            found.append(here)
-    return found
+            paths.append(here)
+    return paths
