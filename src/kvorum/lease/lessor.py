@@ -289,21 +289,21 @@ class Lessor:
         """
         if not self._expiries.is_due(now := self._clock()):
             return []
-        found: list[int] = []
+        expired_ids: list[int] = []
         scanned = 0
-        while len(found) < limit and scanned < _SCAN_MAX and self._expiries.is_due(now):
+        while len(expired_ids) < limit and scanned < _SCAN_MAX and self._expiries.is_due(now):
             scanned += 1
             lease_id = self._expiries.pop()
             if lease_id is None:
                 continue
             lease = self._leases[lease_id]
             if lease.expiry <= now:
-                found.append(lease_id)
+                expired_ids.append(lease_id)
                 lease.expiry_due = now + self._retry_s
             else:
                 lease.expiry_due = lease.expiry
             self._expiries.push(lease.expiry_due, lease_id)
-        return found
+        return expired_ids
 
     @property
     def has_due_expiries(self) -> bool:
@@ -320,12 +320,12 @@ class Lessor:
 
         A lease that is renewed within the interval is never checkpointed.
         """
-        found: list[LeaseCheckpoint] = []
-        while self._resets and len(found) < limit:
-            found.append(LeaseCheckpoint(self._resets.popitem()[0], 0))
+        due: list[LeaseCheckpoint] = []
+        while self._resets and len(due) < limit:
+            due.append(LeaseCheckpoint(self._resets.popitem()[0], 0))
         now = self._clock()
         scanned = 0
-        while len(found) < limit and scanned < _SCAN_MAX and self._checkpoints.is_due(now):
+        while len(due) < limit and scanned < _SCAN_MAX and self._checkpoints.is_due(now):
             scanned += 1
             lease_id = self._checkpoints.pop()
             if lease_id is None:
@@ -333,11 +333,11 @@ class Lessor:
             lease = self._leases[lease_id]
             unrenewed_s = lease.ttl - (lease.expiry - now)
             if unrenewed_s < self._checkpoint_interval_s:
-                self._plan_checkpoint(lease, now - unrenewed_s)
+                self._plan_checkpoint(lease, now - unrenewed_s)  # from its last renewal
             elif lease.expiry > now:
-                found.append(LeaseCheckpoint(lease_id, ceil(lease.expiry - now)))
+                due.append(LeaseCheckpoint(lease_id, ceil(lease.expiry - now)))
                 self._plan_checkpoint(lease, now)
-        return found
+        return due
 
     # Queries.
 
@@ -400,17 +400,18 @@ class Lessor:
         failed_key = lease.failed_key
         if failed_key is not None and failed_key in lease.keys and not predicate(failed_key):
             return False
-        known = lease.unchecked = lease.unchecked or {}
-        if predicate not in known or len(known[predicate]) > MANY_KEYS:
-            known.pop(predicate, None)
+        cache = lease.unchecked = lease.unchecked or {}
+        # Bisect all keys for a new predicate, or if too many were attached to test them singly.
+        if predicate not in cache or len(cache[predicate]) > MANY_KEYS:
+            cache.pop(predicate, None)
             failed_key = lease.find_failing_key(predicate, holds_between)
             if failed_key is not None:
                 lease.failed_key = failed_key
                 return False
-            if len(known) >= _PREDICATES_MAX:
-                del known[next(iter(known))]
-            known[predicate] = set()
-        unchecked = known[predicate]
+            if len(cache) >= _PREDICATES_MAX:
+                del cache[next(iter(cache))]
+            cache[predicate] = set()
+        unchecked = cache[predicate]
         while unchecked:
             key = unchecked.pop()
             if not predicate(key):

@@ -42,7 +42,6 @@ class LeaseQueue:
         return lease_id if self._is_current(due, lease_id) else None
 
     def replace(self, entries: Iterable[tuple[float, int]]) -> None:
-        """Replace all entries."""
         self._entries = list(entries)
         heapify(self._entries)
 
