@@ -9,6 +9,7 @@ from collections import Counter
 
 from kvorum.base.histogram import Histogram
 from kvorum.cluster.ids import hex_id
+from kvorum.peer.snapshots import SnapshotReceiver
 from kvorum.peer.stream_reader import StreamKind
 from kvorum.peer.stream_writer import StreamWriter
 from kvorum.peer.transport import PeerTransport
@@ -21,12 +22,16 @@ class PeerMetrics:
 
     Attributes:
         posted_bytes: bytes of messages received by pipeline.
+        invalid_posts: those that could not be decoded.
+        last_snapshots: the latest snapshot request.
         received_snapshots: the duration of received snapshots.
         refused_snapshots: snapshots that arrived complete but were unusable.
     """
 
     def __init__(self) -> None:
         self.posted_bytes: Counter[int] = Counter()
+        self.invalid_posts: Counter[int] = Counter()
+        self.last_snapshots: dict[int, SnapshotReceiver] = {}
         self.received_snapshots: dict[int, Histogram] = {}
         self.refused_snapshots: Counter[int] = Counter()
         self._writers: dict[tuple[int, StreamKind], StreamWriter] = {}
@@ -79,6 +84,9 @@ def peer_values(transport: PeerTransport, metrics: PeerMetrics) -> Values:
         "etcd_network_peer_sent_failures_total": {
             (to,): peer.failures for to, peer in peers.items() if peer.failures
         },
+        "etcd_network_peer_received_failures_total": {
+            (hex_id(peer_id),): count for peer_id, count in metrics.invalid_posts.items()
+        },
         "etcd_network_peer_round_trip_time_seconds": {
             (to,): peer.prober.round_trips_s for to, peer in peers.items()
         },
@@ -101,6 +109,10 @@ def peer_values(transport: PeerTransport, metrics: PeerMetrics) -> Values:
 def _received_snapshots(metrics: PeerMetrics) -> Values:
     times, refused = metrics.received_snapshots, metrics.refused_snapshots
     return {
+        "etcd_network_snapshot_receive_inflights_total": {
+            (hex_id(peer_id),): int(receiver.is_in_flight)
+            for peer_id, receiver in metrics.last_snapshots.items()
+        },
         "etcd_network_snapshot_receive_success": {
             (hex_id(peer_id),): sum(histogram.counts) for peer_id, histogram in times.items()
         },

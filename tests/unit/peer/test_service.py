@@ -1,7 +1,9 @@
 """The peer port and senders that are none of ours, or talk nonsense."""
 
+import asyncio
 from itertools import pairwise
 from typing import Any
+from urllib.parse import urlsplit
 
 import pytest
 
@@ -88,6 +90,7 @@ async def test_bytes_failures_and_snapshots_are_counted_by_peer(a: Endpoint, b: 
     await async_wait_until(lambda: a.port.snapshots == [(B, True)])
     assert shown(a)["snapshot_send_success"] == {("b",): 1}
     assert shown(b)["snapshot_receive_success"] == {("a",): 1}
+    assert shown(b)["snapshot_receive_inflights_total"] == {("a",): 0}
     b.port.fails_with = OSError("disk full")
     a.transport.send([snapshot()])
     await async_wait_until(lambda: a.port.snapshots[1:] == [(B, False)])
@@ -95,6 +98,25 @@ async def test_bytes_failures_and_snapshots_are_counted_by_peer(a: Endpoint, b: 
     assert shown(b)["snapshot_receive_failures"] == {("a",): 1}
     a.transport.remove_peer(B)
     assert shown(a)["known_peers"] == {("a", "a"): 1}
+
+
+async def test_invalid_message_is_counted_only_for_a_member(a: Endpoint) -> None:
+    assert await post(a, body=b"\xff") == 400
+    assert shown(a)["peer_received_failures_total"] == {}
+    a.transport.add_peer(STRANGER, ["http://127.0.0.1:1"])
+    assert await post(a, body=b"\xff") == 400
+    assert shown(a)["peer_received_failures_total"] == {(f"{STRANGER:x}",): 1}
+
+
+async def test_snapshot_is_in_flight_until_its_request_ends(a: Endpoint, b: Endpoint) -> None:
+    await connect(a, b)
+    head = "".join(f"{name}: {value}\r\n" for name, value in request_headers(a.transport.options))
+    _, writer = await asyncio.open_connection(*urlsplit(b.url).netloc.split(":"))
+    writer.write(f"POST /raft/snapshot HTTP/1.1\r\nHost: b\r\n{head}".encode())
+    writer.write(b"Content-Length: 99\r\n\r\n")
+    await async_wait_until(lambda: shown(b)["snapshot_receive_inflights_total"] == {("a",): 1})
+    writer.close()
+    await async_wait_until(lambda: shown(b)["snapshot_receive_inflights_total"] == {("a",): 0})
 
 
 async def test_sent_bytes_survive_stream_replacement(a: Endpoint, b: Endpoint) -> None:

@@ -21,6 +21,7 @@ from collections.abc import Callable, Collection
 from pathlib import Path
 from typing import Final, NamedTuple
 
+from kvorum.base.histogram import Histogram
 from kvorum.cluster import v2store
 from kvorum.cluster.members import Cluster
 from kvorum.cluster.store import MembershipStore
@@ -30,7 +31,9 @@ from kvorum.files.durable import discard, fsync_directory
 from kvorum.mvcc.index import KeyIndex
 from kvorum.mvcc.restore import StoredIndex, free_incrementally, read_index
 from kvorum.proto.raftpb import Snapshot
+from kvorum.runtime.clock import monotonic_s
 from kvorum.runtime.shutdown import run_to_completion
+from kvorum.server.metrics.counters import MemberCounters
 from kvorum.server.scheduling.steps import run_steps
 from kvorum.server.scheduling.time_budget import Background
 from kvorum.storage.backend import Backend
@@ -122,7 +125,9 @@ class Received(NamedTuple):
     stored: StoredIndex
 
 
-async def open_received(download: Path, snapshot: Snapshot, *, fsync: bool) -> Received:
+async def open_received(
+    download: Path, snapshot: Snapshot, *, fsync: bool, fsyncs_s: Histogram | None = None
+) -> Received:
     """Validate another member's database, build its key index, and make it complete and durable.
 
     Raises:
@@ -140,7 +145,10 @@ async def open_received(download: Path, snapshot: Snapshot, *, fsync: bool) -> R
         with BoltFile.open(download, lock=False) as database:
             await run_steps(check_rows(database, but=KEY.name), Background.SNAPSHOT)
             stored = await run_steps(read_index(database), Background.SNAPSHOT)
+        started_s = monotonic_s()
         await run_to_completion(asyncio.to_thread(complete))
+        if fsyncs_s is not None:
+            fsyncs_s.observe(monotonic_s() - started_s)
     except CorruptionError as error:
         engine.close()
         advice = "the sender's database is damaged, or the transfer has changed it"
@@ -169,12 +177,20 @@ class SnapshotInstaller:
     """
 
     def __init__(
-        self, directory: Path, files: SnapshotFiles, wal: Wal, replaced: Replaced, *, fsync: bool
+        self,
+        directory: Path,
+        files: SnapshotFiles,
+        wal: Wal,
+        replaced: Replaced,
+        counters: MemberCounters,
+        *,
+        fsync: bool,
     ) -> None:
         self.directory = directory
         self._files = files
         self._wal = wal
         self._replaced = replaced
+        self._counters = counters
         self._fsync = fsync
         self._received: dict[int, Received] = {}
         """The databases that are not installed yet, by the index of their snapshot."""
@@ -186,7 +202,14 @@ class SnapshotInstaller:
             KvorumError: it is invalid.
             OSError: it cannot be saved.
         """
-        received = await open_received(download, snapshot, fsync=self._fsync)
+        counters, started_s = self._counters, monotonic_s()
+        counters.snapshots_being_applied = 1  # the swap itself is too short for a scrape to see
+        try:
+            received = await open_received(
+                download, snapshot, fsync=self._fsync, fsyncs_s=counters.snap_db_fsync_s
+            )
+        finally:
+            counters.snapshots_being_applied = 0
         index = snapshot.metadata.index
         try:
             path = received_database(self.directory, index)
@@ -195,6 +218,7 @@ class SnapshotInstaller:
             received.engine.close()
             raise
         self._received[index] = received
+        counters.snap_db_save_s.observe(monotonic_s() - started_s)
 
     def forget_unused(self, needed: Collection[int]) -> None:
         """Delete all received databases, except those at the indexes that Raft still needs."""

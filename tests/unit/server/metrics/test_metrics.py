@@ -4,11 +4,12 @@ import asyncio
 from collections.abc import Mapping
 from pathlib import Path
 
+import kvorum
 from kvorum.base.histogram import Histogram
 from kvorum.proto.rpc_pb2 import CompactionRequest, DeleteRangeRequest, LeaseGrantRequest
 from kvorum.server.interfaces.metrics import Kind
 from kvorum.server.metrics.counters import MemberCounters
-from kvorum.server.metrics.families import MEMBER_FAMILIES
+from kvorum.server.metrics.families import ABSENT, MEMBER_FAMILIES
 from kvorum.server.server import EtcdServer
 from tests.support.server.members import DEADLINE_S, ask, put, running
 from tests.support.waiting import async_wait_until
@@ -21,6 +22,24 @@ def test_families_have_unique_names_and_sorted_labels() -> None:
     for family in MEMBER_FAMILIES:
         assert list(family.labels) == sorted(family.labels), family.name
         assert bool(family.bounds) == (family.kind is Kind.HISTOGRAM), family.name
+
+
+def source_except(*names: str) -> str:
+    paths = Path(kvorum.__path__[0]).rglob("*.py")
+    return "".join(path.read_text() for path in paths if not any(map(path.match, names)))
+
+
+async def test_every_family_has_a_source(tmp_path: Path) -> None:
+    async with running(tmp_path) as server:
+        fed = {*server.api.metrics(), *(family.name for family in ABSENT)}
+    source = source_except("metrics/families.py")  # of the peer network, TLS and the others
+    assert [name for name in FAMILIES.keys() - fed if f'"{name}"' not in source] == []
+
+
+def test_every_counter_is_updated() -> None:
+    source = source_except("metrics/counters.py", "api/metrics.py")
+    unused = {name for name in MemberCounters.__slots__ if f".{name}" not in source}
+    assert unused == {"last_leader", "leader_changes"}, "`note_leader` updates these two"
 
 
 async def test_every_value_fits_its_family(tmp_path: Path) -> None:

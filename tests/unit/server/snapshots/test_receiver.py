@@ -116,6 +116,20 @@ async def server(tmp_path: Path):
         yield server
 
 
+async def test_received_snapshot_shows_in_metrics(server: EtcdServer) -> None:
+    def is_applying() -> bool:
+        return server.api.metrics()["etcd_server_snapshot_apply_in_progress_total"] == 1
+
+    receiving = asyncio.ensure_future(receive(server, snapshot_of(server)))
+    while not is_applying():
+        assert not receiving.done()
+        await asyncio.sleep(0)
+    await receiving
+    assert not is_applying()
+    for name in ("fsync", "save_total"):
+        assert sum(server.api.metrics()[f"etcd_snap_db_{name}_duration_seconds"].counts) == 1
+
+
 async def test_restart_works_after_crash_following_install(tmp_path: Path) -> None:
     """Nothing was applied behind it that would have made the database say its index."""
     async with running(tmp_path / "data", **OLD) as server:
