@@ -179,6 +179,6 @@ class Databases:
         try:
             return await self._queries.database(member.peer_urls, reason)
         except PeerRefusedError as error:
-            if error.status == 404 or (error.status == 400 and reason is DefragReason.FILLED):
+            if error.status == 404:
                 return None
             raise
