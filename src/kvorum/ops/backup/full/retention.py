@@ -103,7 +103,7 @@ def is_abandoned(upload: Upload, now: datetime, *, needs_room: bool) -> bool:
     return (
         now.timestamp() - upload.active_s > IDLE_S_MAX
         or (file.startswith(FULL) and now - time_of(directory) > _DAY)
-        # Not always, because earlier releases do not lock their temporary files.
+        # Not always, because a writer that reaches the directory over SFTP takes no lock.
         or (needs_room and upload.is_alive is False)
     )
 
