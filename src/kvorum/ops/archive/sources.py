@@ -13,7 +13,6 @@ from typing import BinaryIO, Final, Protocol, cast
 
 from kvorum.datadir.inputs import open_input
 from kvorum.errors import ConfigError, CorruptionError
-from kvorum.ops.archive.sealed_database import read_bucket
 from kvorum.ops.backup.catalog.codec import Unpacker
 from kvorum.ops.backup.catalog.fetch import download, read_heads
 from kvorum.ops.backup.catalog.layout import Backup, Segment, read_catalog
@@ -22,6 +21,10 @@ from kvorum.ops.keys.sealed import SealedFile
 from kvorum.ops.operation.errors import OperationError, RefusedError
 from kvorum.ops.recovery.point_in_time import RestoreTarget, find_backups
 from kvorum.ops.recovery.reading import revision_in
+from kvorum.storage.bbolt.file import newest_meta
+from kvorum.storage.bbolt.format import HEADER_BYTES, STAMPED_META_BYTES, unpack_meta
+from kvorum.storage.bbolt.pages import BadPage, Pages, bucket_of
+from kvorum.storage.bbolt.tree import Owners, walk
 from kvorum.storage.buckets import KEY
 from kvorum.storage.files import Row
 
@@ -85,7 +88,7 @@ class StoredLineage:
             with SealedFile() as packed:
                 download(self._store, name, backup.sha256, cast(BinaryIO, packed))
                 self._unpacker.unpack(name, cast(BinaryIO, packed), cast(BinaryIO, database))
-            yield from read_bucket(name, database, KEY.name)
+            yield from _read_bucket(name, database, KEY.name)
 
     def segments(self, backup: Backup, segments: Sequence[Segment]) -> Generator[Unpacked]:
         heads = read_heads(self._store, backup, segments, sftp_logins=SFTP_LOGINS_MAX)
@@ -103,6 +106,23 @@ class StoredLineage:
             return revision_in(backup, target, lambda one: next(self.segments(backup, [one])))
         except ConfigError as error:
             raise RefusedError(str(error), "") from None
+
+
+def _read_bucket(name: str, file: SealedFile, bucket: bytes) -> Iterator[list[Row]]:
+    """Yield a bucket's rows in key order; `BoltFile` needs a plain file. Raises CorruptionError."""
+    first = unpack_meta(file.read_at(HEADER_BYTES, STAMPED_META_BYTES))
+    if isinstance(first, str):
+        raise CorruptionError(name, None, f"meta page 0: {first}")
+    second = unpack_meta(file.read_at(first.page_size + HEADER_BYTES, STAMPED_META_BYTES))
+    meta = newest_meta(Path(name), [first, second])
+    pages, owners = Pages(Path(name), file.read_at, meta), Owners(meta.high_water)
+    try:
+        buckets = dict(row for rows in walk(pages, meta.root, b"", owners, 1, None) for row in rows)
+        if bucket in buckets:
+            root, inline = bucket_of(meta.root, bucket, buckets[bucket])
+            yield from walk(pages, root, b"", owners, 2, bucket) if root else [inline]
+    except BadPage as bad:
+        raise CorruptionError(name, bad.page_id * meta.page_size, str(bad)) from None
 
 
 @dataclass(frozen=True, slots=True)
