@@ -12,8 +12,9 @@ from kvorum.proto.raftpb import (
     MessageType,
     Snapshot,
 )
-from kvorum.raft import APPEND_THREAD, APPLY_THREAD, ProgressState, ProgressStatus, Ready, StateRole
+from kvorum.raft import APPEND_THREAD, APPLY_THREAD, ProgressState, Ready, StateRole
 from kvorum.raft.confchange import decode_change
+from kvorum.raft.progress import Progress
 
 CHANGE_LETTERS = {
     "v": ConfChangeType.ADD_NODE,
@@ -128,7 +129,7 @@ def ready(value: Ready) -> list[str]:
     return [f"Ready MustSync={str(value.must_sync).lower()}:", *lines]
 
 
-def progress(value: ProgressStatus) -> str:
+def progress(value: Progress) -> str:
     text = f"State{ProgressState(value.state).name.capitalize()} "
     text += f"match={value.match} next={value.next}"
     if value.is_learner:
@@ -139,6 +140,6 @@ def progress(value: ProgressStatus) -> str:
         text += f" pendingSnap={value.pending_snapshot}"
     if not value.recent_active:
         text += " inactive"
-    if value.inflight_count:
-        text += f" inflight={value.inflight_count}{'[full]' if value.inflight_full else ''}"
+    if count := len(value.inflights):
+        text += f" inflight={count}{'[full]' if value.inflights.full else ''}"
     return text

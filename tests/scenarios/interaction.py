@@ -180,16 +180,14 @@ class Cluster:
 
     def _raft_state(self, command: Command) -> None:
         for member in self.members:
-            status = member.node.status()
-            part = "Voter" if status.id in status.configuration.all_voters else "Non-Voter"
+            raft = member.node.raft
+            part = "Voter" if raft.id in raft.tracker.config.all_voters else "Non-Voter"
             self.say(
-                f"{status.id}: {describe.role(status.role)} ({part}) "
-                f"Term:{status.term} Lead:{status.lead}"
+                f"{raft.id}: {describe.role(raft.role)} ({part}) Term:{raft.term} Lead:{raft.lead}"
             )
 
     def _status(self, command: Command) -> None:
-        status = self.node(command.nodes[0]).status()
-        for id_, progress in sorted(status.progress.items()):
+        for id_, progress in sorted(self.node(command.nodes[0]).raft.tracker.progress.items()):
             self.say(f"{id_}: {describe.progress(progress)}")
 
     def _raft_log(self, command: Command) -> None:

@@ -1,7 +1,7 @@
 """Scenario scripts of majorities and of configuration changes: a table for each command."""
 
 from kvorum.proto.raftpb import ConfChangeSingle
-from kvorum.raft import ConfChangeError, Configuration, ProgressStatus
+from kvorum.raft import ConfChangeError, Configuration
 from kvorum.raft.confchange import enter_joint, leave_joint, simple
 from kvorum.raft.quorum import EVERY_INDEX, VoteResult
 from kvorum.raft.tracker import Tracker
@@ -82,5 +82,5 @@ class ConfChangeTable:
     def _table(self) -> str:
         lines = [str(self.tracker.config)]
         for id_, progress in self.tracker.progress.items():
-            lines.append(f"{id_}: {describe.progress(ProgressStatus.of(progress))}")
+            lines.append(f"{id_}: {describe.progress(progress)}")
         return "\n".join(lines)

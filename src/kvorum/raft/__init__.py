@@ -24,7 +24,6 @@ from kvorum.raft.progress import ProgressState
 from kvorum.raft.rawnode import RawNode
 from kvorum.raft.ready import Ready, SoftState, StateRole
 from kvorum.raft.sizes import NO_LIMIT
-from kvorum.raft.status import ProgressStatus
 from kvorum.raft.storage import MemoryStorage
 from kvorum.raft.trace import TraceEvent, TraceKind
 
@@ -43,7 +42,6 @@ __all__ = [
     "MemoryStorage",
     "PeerNotFoundError",
     "ProgressState",
-    "ProgressStatus",
     "ProposalDroppedError",
     "RaftError",
     "RawNode",

@@ -21,7 +21,6 @@ from kvorum.raft.config import APPEND_THREAD, APPLY_THREAD, NO_MEMBER, Config
 from kvorum.raft.core import Raft
 from kvorum.raft.errors import LocalMessageError, PeerNotFoundError
 from kvorum.raft.ready import Ready, SoftState, StateRole
-from kvorum.raft.status import Status
 
 _THREADS: Final = frozenset({APPEND_THREAD, APPLY_THREAD})
 _STORAGE_TYPES: Final = frozenset({MessageType.STORAGE_APPEND_RESP, MessageType.STORAGE_APPLY_RESP})
@@ -240,10 +239,6 @@ class RawNode:
         Until this is called, or the peer catches up, nothing else is sent to it.
         """
         self.raft.step(Message(MessageType.SNAP_STATUS, from_=peer, reject=not ok))
-
-    def status(self) -> Status:
-        """Return a copy of the member's state."""
-        return Status.of(self.raft)
 
     def heartbeat_messages(self) -> list[Message]:
         """Build a leader's heartbeats, or a follower's heartbeat response, without side effects.

@@ -116,7 +116,7 @@ class MemberBounds:
         late_s -= server.options.request_timeout_s
         reads = (*server.reads._waiting, *(read for _, read in server.reads._behind))
         self._check(all(one.requested_s > late_s for one in reads), "a read is overdue")
-        for peer in server.node.raw.status().progress.values():
+        for peer in server.node.raw.raft.tracker.progress.values():
             self._check(
-                peer.inflight_count <= core_config.MAX_INFLIGHT_MESSAGES, "appends in flight"
+                len(peer.inflights) <= core_config.MAX_INFLIGHT_MESSAGES, "appends in flight"
             )

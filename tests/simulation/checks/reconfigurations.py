@@ -81,7 +81,8 @@ class DryRuns:
         server = self._server
         state = self._sim.oracle.states[server.state.applied.index]
         if name == "MemberPromote":
-            matched = {one: peer.match for one, peer in server.node.raw.status().progress.items()}
+            progress = server.node.raw.raft.tracker.progress
+            matched = {one: peer.match for one, peer in progress.items()}
             if 100 * matched.get(request.ID, 0) < READY_PERCENT * max(matched.values()):
                 return errors.LearnerNotReadyError
         if not server.options.strict_reconfig_check:

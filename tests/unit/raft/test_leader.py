@@ -189,8 +189,8 @@ def test_full_inflight_window_pauses_replication(options: dict[str, Any]) -> Non
         node.propose(b"data")
     sent = apps(node.work(), 2)
     assert [m.index for m in sent] == [1, 2]
-    progress = node.status().progress[2]
-    assert (progress.inflight_full, progress.paused, progress.next) == (True, True, 4)
+    progress = node.raft.tracker.progress[2]
+    assert (progress.inflights.full, progress.paused, progress.next) == (True, True, 4)
     sent = apps(node.answer(Message(APP_RESP, 1, 2, 1, index=2)), 2)
     assert [m.index for m in sent if m.entries] == [3]
 
@@ -208,7 +208,7 @@ def test_answered_heartbeat_probes_full_window() -> None:
 
 def test_late_rejection_has_no_effect(node: Node) -> None:
     assert node.answer(Message(APP_RESP, 1, 2, 1, index=1, reject=True)) == []
-    assert node.status().progress[2].state is ProgressState.REPLICATE
+    assert node.raft.tracker.progress[2].state is ProgressState.REPLICATE
 
 
 def test_probe_is_resent_once_per_heartbeat_interval() -> None:
@@ -228,17 +228,17 @@ def test_rejection_in_replicate_state_returns_to_probe(node: Node) -> None:
     refusal = Message(APP_RESP, 1, 2, 1, index=2, reject=True, reject_hint=1, log_term=1)
     sent = apps(node.answer(refusal), 2)
     assert [(m.index, len(m.entries)) for m in sent] == [(1, 2)]
-    assert node.status().progress[2].state is ProgressState.PROBE
+    assert node.raft.tracker.progress[2].state is ProgressState.PROBE
 
 
 def test_unreachable_member_is_probed_with_one_message_at_time(node: Node) -> None:
     node.report_unreachable(2)
-    assert node.status().progress[2].state is ProgressState.PROBE
+    assert node.raft.tracker.progress[2].state is ProgressState.PROBE
     node.propose(b"a")
     node.propose(b"b")
     assert len(apps(node.work(), 2)) == 1
     sent = apps(node.answer(Message(APP_RESP, 1, 2, 1, index=2)), 2)
-    assert node.status().progress[2].state is ProgressState.REPLICATE
+    assert node.raft.tracker.progress[2].state is ProgressState.REPLICATE
     assert [len(m.entries) for m in sent] == [1]
 
 
@@ -268,13 +268,13 @@ def test_inactive_follower_gets_no_snapshot() -> None:
 def test_after_a_snapshot_was_reported_the_member_is_probed(ok: bool, next_index: int) -> None:
     node = compacted_leader()
     node.answer(REFUSED)
-    node.report_snapshot(3, ok)
-    progress = node.status().progress[3]
-    assert (progress.state, progress.next) == (ProgressState.PROBE, next_index)
-    assert progress.pending_snapshot == 0
-    assert progress.paused, "its answer, or one to a heartbeat, comes first"
-    node.report_snapshot(3, ok)
-    assert node.status().progress[3] == progress
+    for _ in range(2):  # a repeated report changes nothing
+        node.report_snapshot(3, ok)
+        progress = node.raft.tracker.progress[3]
+        assert (progress.state, progress.next) == (ProgressState.PROBE, next_index)
+        assert (progress.match, progress.pending_snapshot, len(progress.inflights)) == (0, 0, 0)
+        assert progress.recent_active
+        assert progress.paused, "its answer, or one to a heartbeat, comes first"
 
 
 def test_replication_resumes_after_snapshot() -> None:
@@ -284,7 +284,7 @@ def test_replication_resumes_after_snapshot() -> None:
     node.work()
     sent = apps(node.answer(Message(APP_RESP, 1, 3, 1, index=1)), 3)
     assert [(m.index, len(m.entries)) for m in sent] == [(1, 1)]
-    assert node.status().progress[3].state is ProgressState.REPLICATE
+    assert node.raft.tracker.progress[3].state is ProgressState.REPLICATE
 
 
 # -- reads -----------------------------------------------------------------------------------
@@ -557,7 +557,7 @@ def test_transfer_aborts_when_target_is_removed(node: Node) -> None:
     node.transfer_leader(3)
     node.answer(Message(APP_RESP, 1, 2, 1, index=2))
     assert str(node.raft.tracker.config) == "voters=(1 2)"
-    assert node.status().lead_transferee == 0
+    assert node.raft.lead_transferee == 0
     node.propose(b"a")
 
 

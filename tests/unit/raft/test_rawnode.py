@@ -379,16 +379,10 @@ def test_invalid_conf_change_has_no_effect() -> None:
     assert state == ConfState(voters=[1])
 
 
-def test_status_is_copy() -> None:
+def test_properties_show_the_state() -> None:
     node = single()
-    status = node.status()
-    for name in ("id", "term", "lead", "role", "committed"):
-        assert getattr(node, name) == getattr(status, name)
-    node.propose(b"a")
-    node.work()
-    assert (status.committed, status.last_index, status.progress[1].match) == (1, 1, 1)
-    assert (status.role, status.lead, status.term, status.id) == (StateRole.LEADER, 1, 1, 1)
-    assert Node(storage_of()).status().progress == {}
+    assert (node.role, node.lead, node.term, node.id) == (StateRole.LEADER, 1, 1, 1)
+    assert node.committed == 1
 
 
 def test_public_names_are_exported() -> None:

@@ -5,9 +5,8 @@ Source: `raft.status` of 3.5.1; state names as etcd's raft prints them.
 
 from typing import Any
 
-from kvorum.raft import RawNode
+from kvorum.raft import RawNode, StateRole
 from kvorum.raft.progress import ProgressState
-from kvorum.raft.status import Status
 
 _PROGRESS = {
     ProgressState.PROBE: "StateProbe",
@@ -18,14 +17,15 @@ _PROGRESS = {
 
 def describe_raft(raw: RawNode, applied_index: int) -> dict[str, Any]:
     """Return the status as a JSON object, with etcd's key order and hex IDs."""
-    status = Status.of(raw.raft)
-    role = "".join(part.capitalize() for part in status.role.name.split("_"))
+    raft = raw.raft
+    progress = raft.tracker.progress if raft.role is StateRole.LEADER else {}
+    role = "".join(part.capitalize() for part in raft.role.name.split("_"))
     return {
-        "id": f"{status.id:x}",
-        "term": status.term,
-        "vote": f"{status.vote:x}",
-        "commit": status.committed,
-        "lead": f"{status.lead:x}",
+        "id": f"{raft.id:x}",
+        "term": raft.term,
+        "vote": f"{raft.vote:x}",
+        "commit": raft.log.committed,
+        "lead": f"{raft.lead:x}",
         "raftState": f"State{role}",
         "applied": applied_index,
         "progress": {
@@ -34,7 +34,7 @@ def describe_raft(raw: RawNode, applied_index: int) -> dict[str, Any]:
                 "next": known.next,
                 "state": _PROGRESS[known.state],
             }
-            for member, known in status.progress.items()
+            for member, known in progress.items()
         },
-        "leadtransferee": f"{status.lead_transferee:x}",
+        "leadtransferee": f"{raft.lead_transferee:x}",
     }

@@ -218,7 +218,7 @@ async def test_log_is_not_compacted_past_an_unsent_snapshot(tmp_path: Path) -> N
         await fill(server, rounds=1)
         node.apply_conf_change(ConfChange(0, ConfChangeType.ADD_LEARNER_NODE, 7))
         await put(server, b"after the snapshot")
-        term, probed = node.raw.raft.term, node.raw.status().progress[7].next - 1
+        term, probed = node.raw.raft.term, node.raw.raft.tracker.progress[7].next - 1
         node.step(Message(MessageType.APP_RESP, server.member_id, 7, term, 0, probed, reject=True))
         snapshotter._compact_index = node._storage.last_index()
         snapshotter.advance(node)
