@@ -3,13 +3,12 @@
 Calls over HTTP/2 are reported inline by `rpc.grpc.unary`, which is faster.
 """
 
-import asyncio
 from collections.abc import Awaitable
 from typing import Any
 
-from kvorum.errors import Code, WireError, status_of
+from kvorum.errors import Code, status_of
 from kvorum.rpc.grpc.calls import SettledMethod
-from kvorum.rpc.grpc.counted import AsWireError
+from kvorum.rpc.grpc.counted import AsWireError, Outcome, call_observed
 from kvorum.rpc.grpc.large_requests import is_large_txn
 from kvorum.rpc.metrics.calls import CallMetrics, Client, EndedCall
 from kvorum.runtime.clock import monotonic_s
@@ -28,7 +27,7 @@ def audited_unary(
     def call(request: Any, raw: bytes) -> bytes | Awaitable[bytes | LongResponse]:
         start_s = monotonic_s()
 
-        def ended(
+        def report(
             status: int, response: bytes | LongResponse | None = None, text: str = ""
         ) -> None:
             took_s = monotonic_s() - start_s
@@ -37,29 +36,13 @@ def audited_unary(
             finished = EndedCall(took_s, client, kind, raw, response, status, parsed, text)
             metrics.report(path, finished)
 
-        def failed(error: WireError) -> None:
-            ended(status_of(error), text=error.message)
-
-        try:
-            response = method(request, raw)
-        except Exception as error:
-            failed(as_wire_error(error))
-            raise
-        if isinstance(response, bytes):
-            ended(Code.OK, response)
-            return response
-        future = asyncio.ensure_future(response)
-
-        def resolved(done: asyncio.Future[bytes | LongResponse]) -> None:
-            error = None if done.cancelled() else done.exception()
-            if done.cancelled():
-                ended(Code.CANCELLED)
-            elif error is not None:
-                failed(as_wire_error(error))
+        def ended(outcome: Outcome) -> None:
+            if isinstance(outcome, BaseException):
+                error = as_wire_error(outcome)
+                report(status_of(error), text=error.message)
             else:
-                ended(Code.OK, done.result())
+                report(Code.CANCELLED if outcome is None else Code.OK, outcome)
 
-        future.add_done_callback(resolved)
-        return future
+        return call_observed(method, request, raw, ended)
 
     return call

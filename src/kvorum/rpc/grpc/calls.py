@@ -171,17 +171,15 @@ class CallServer:
 
     def as_wire_error(self, error: BaseException) -> WireError:
         """Map an exception from a method to a gRPC status."""
-        if not isinstance(error, (WireError, ProtobufDecodeError, CorruptionError)):
+        is_malformed = isinstance(error, ProtobufDecodeError)
+        status = malformed(str(error)) if is_malformed else expected_status(error)
+        if status is None:
             return self.failed(error)
         drop_tracebacks(error)
-        if isinstance(error, CorruptionError):  # the member has logged it
-            return damage_status()
-        return error if isinstance(error, WireError) else malformed(str(error))
+        return status
 
     def failed(self, error: BaseException) -> StatusError:
-        """Log an internal error in full, and return a status that reveals no details."""
-        self._log.error("failed to handle a request", error=error)
-        return StatusError(Code.INTERNAL, "internal error; see the server log")
+        return report_internal_error(self._log, error)
 
 
 class Call(Protocol):
@@ -416,6 +414,19 @@ class StreamCall:
                 handler.closed()
             except Exception as error:
                 self._server.failed(error)  # the connection's other calls must still be closed
+
+
+def expected_status(error: BaseException) -> WireError | None:
+    """Return the status for an exception from a method; None if it is an internal error."""
+    if isinstance(error, CorruptionError):  # the member has logged it
+        return damage_status()
+    return error if isinstance(error, WireError) else None
+
+
+def report_internal_error(log: Logger, error: BaseException) -> StatusError:
+    """Log an internal error in full, and return a status that reveals no details."""
+    log.error("failed to handle a request", error=error)
+    return StatusError(Code.INTERNAL, "internal error; see the server log")
 
 
 def client_of(stream: Stream, headers: Headers) -> Client:

@@ -25,6 +25,27 @@ from kvorum.server.scheduling.long_reads import await_response
 from kvorum.server.scheduling.long_response import LongResponse
 
 AsWireError = Callable[[BaseException], WireError]
+Outcome = bytes | LongResponse | BaseException | None
+"""A unary call's response or error; None if it was cancelled."""
+
+
+def call_observed(
+    method: SettledMethod, request: Any, raw: bytes, ended: Callable[[Outcome], None]
+) -> bytes | Awaitable[bytes | LongResponse]:
+    """Call a unary method, and tell `ended` when it has an outcome."""
+    try:
+        response = method(request, raw)
+    except Exception as error:
+        ended(error)
+        raise
+    if isinstance(response, bytes):
+        ended(response)
+        return response
+    future = asyncio.ensure_future(response)
+    future.add_done_callback(
+        lambda done: ended(None if done.cancelled() else done.exception() or done.result())
+    )
+    return future
 
 
 def counted_unary(

@@ -5,15 +5,20 @@ Used only when tracing is enabled, so untraced calls pay nothing.
 Source: spans of otelgrpc (names, attributes, which statuses count as errors), which etcd 3.6 uses.
 """
 
-import asyncio
 from collections.abc import Awaitable
 from typing import Any, Protocol
 
-from kvorum.errors import Code, CorruptionError, WireError, status_of
+from kvorum.errors import Code, WireError, status_of
 from kvorum.http2.headers import DecodedHeaders, Headers
 from kvorum.http2.streams import Stream
-from kvorum.proto.alarms import damage_status
-from kvorum.rpc.grpc.calls import CallServer, SettledMethod, StreamCall, UnaryMethod
+from kvorum.rpc.grpc.calls import (
+    CallServer,
+    SettledMethod,
+    StreamCall,
+    UnaryMethod,
+    expected_status,
+)
+from kvorum.rpc.grpc.counted import Outcome, call_observed
 from kvorum.rpc.grpc.unary import UnaryCall
 from kvorum.rpc.metrics.calls import MethodMetrics
 from kvorum.server.scheduling.long_response import LongResponse
@@ -106,33 +111,14 @@ def traced_unary(method: SettledMethod, tracer: Tracer, path: str) -> SettledMet
 
     def call(request: Any, raw: bytes) -> bytes | Awaitable[bytes | LongResponse]:
         span = tracer.start(path, (), "")
-        try:
-            response = method(request, raw)
-        except Exception as error:
-            span.end(*_status(error))
-            raise
-        if isinstance(response, bytes):
-            span.end(Code.OK)
-            return response
-        future = asyncio.ensure_future(response)
-
-        def ended(done: asyncio.Future[bytes | LongResponse]) -> None:
-            if done.cancelled():
-                span.end(Code.CANCELLED)
-            else:
-                span.end(*_status(done.exception()))
-
-        future.add_done_callback(ended)
-        return future
+        return call_observed(method, request, raw, lambda outcome: span.end(*_status(outcome)))
 
     return call
 
 
-def _status(error: BaseException | None) -> tuple[int, str]:
-    if error is None:
-        return Code.OK, ""
-    if isinstance(error, CorruptionError):
-        error = damage_status()
-    if isinstance(error, WireError):
+def _status(outcome: Outcome) -> tuple[int, str]:
+    if not isinstance(outcome, BaseException):
+        return Code.CANCELLED if outcome is None else Code.OK, ""
+    if error := expected_status(outcome):
         return status_of(error), error.message
     return Code.INTERNAL, "internal error"

@@ -4,10 +4,9 @@ import asyncio
 from collections.abc import Awaitable, Callable
 from typing import Any
 
-from kvorum.errors import Code, CorruptionError, StatusError, WireError
+from kvorum.errors import Code, StatusError
 from kvorum.logs.logger import Logger
-from kvorum.proto.alarms import damage_status
-from kvorum.rpc.grpc.calls import Call
+from kvorum.rpc.grpc.calls import Call, expected_status, report_internal_error
 from kvorum.server.interfaces.coroutines import cancel_and_forget
 
 
@@ -61,12 +60,7 @@ class ServerStreamingCall:
     async def _run(self, request: Any) -> None:
         try:
             await self._handler(request, self)
-        except WireError as error:
-            self._call.finish(error)
-        except CorruptionError:
-            self._call.finish(damage_status())
         except Exception as error:
-            self._log.error("failed to handle a request", error=error)
-            self._call.finish(StatusError(Code.INTERNAL, "internal error; see the server log"))
+            self._call.finish(expected_status(error) or report_internal_error(self._log, error))
         else:
             self._call.finish()
