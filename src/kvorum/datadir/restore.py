@@ -17,7 +17,7 @@ from typing import Final
 from kvorum.cluster import v2store
 from kvorum.cluster.bootstrap import BOOTSTRAP_TERM, Bootstrap, bootstrap
 from kvorum.cluster.ids import hex_id
-from kvorum.cluster.initial_cluster import Resolve, check_advertised, check_distinct, check_named
+from kvorum.cluster.initial_cluster import check_advertised, check_distinct, check_named
 from kvorum.cluster.member import Member
 from kvorum.cluster.urls import parse_initial_cluster, parse_urls
 from kvorum.datadir.identity import bumped_row, put_identity
@@ -78,7 +78,6 @@ def restore(
     log: Logger,
     progress: Progress | None = None,
     *,
-    resolve: Resolve = resolve,
     before_commit: Callable[[Path, Path], None] | None = None,
 ) -> None:
     """Create the data directory of a member of a new cluster from a snapshot.
@@ -90,7 +89,7 @@ def restore(
         CorruptionError: The snapshot is corrupt.
         OSError: A write failed. Everything written has been deleted.
     """
-    cluster = check_options(options, resolve)
+    cluster = check_options(options)
     staging = Staging(options.data_dir, options.wal_dir)
     staging.check()
     places = {
@@ -113,7 +112,7 @@ def restore(
     log.info("restored snapshot", **places)
 
 
-def check_options(options: RestoreOptions, resolve: Resolve = resolve) -> Bootstrap:
+def check_options(options: RestoreOptions) -> Bootstrap:
     """Validate the options in stock's order, and return the new cluster.
 
     Raises:

@@ -14,7 +14,6 @@ from kvorum.proto.raftpb import ConfChange, Entry, EntryType
 from kvorum.proto.versions import Version, parse_version
 
 V3_0: Final = Version(3, 0)
-V3_4: Final = Version(3, 4)
 V3_5: Final = Version(3, 5)
 V3_6: Final = Version(3, 6)
 

@@ -1,7 +1,7 @@
 """A log of key creations and deletions, for counting a range at an older revision.
 
 The count at revision R is the current count, minus the keys created since R, plus those deleted
-since. `net_after` returns that difference without visiting unchanged keys.
+since. `nets_after` returns that difference without visiting unchanged keys.
 
 The log reaches back to the compact revision, in chunks of `CHUNK_CHANGES`. On its first query a
 chunk sorts its creations and deletions (0.2 ms); after that it costs four bisections.
@@ -152,14 +152,11 @@ class KeyCountLog:
             chunk.births += bytes(len(batch))
             done += len(batch)
 
-    def net_after(self, revision: int, start: bytes, end: bytes) -> int:
-        """Return creations minus deletions in `[start, end)` after `revision`; b"" is unbounded."""
-        return sum(net for net, _ in self.nets_after(revision, start, end))
-
     def nets_after(self, revision: int, start: bytes, end: bytes) -> Iterator[tuple[int, int]]:
-        """Return the terms of `net_after`, chunk by chunk, each with the work that it took.
+        """Return creations minus deletions in `[start, end)` after `revision`; b"" is unbounded.
 
-        Later changes and compactions do not affect the iterator.
+        They come chunk by chunk, each with the work that it took. Later changes and compactions do
+        not affect the iterator.
         """
         chunks, last = self._chunks, self._chunks[-1]
         if not last.births or last.revisions[-1] <= revision:

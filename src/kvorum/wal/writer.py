@@ -19,7 +19,7 @@ from time import monotonic
 from typing import Final
 
 from kvorum.base.histogram import SECONDS, Histogram
-from kvorum.errors import ConfigError, CorruptionError, KvorumError, describe_error
+from kvorum.errors import ConfigError, KvorumError, describe_error
 from kvorum.files.durable import fsync_directory, suggest_remedy
 from kvorum.files.pinned import name_files, pin
 from kvorum.files.presence import is_directory
@@ -155,23 +155,23 @@ class Wal:
         *,
         lock: int | None = None,
         reading: Reading | None = None,
-        repair: bool = True,
         segment_bytes: int = SEGMENT_BYTES,
         fsync: bool = True,
     ) -> tuple[Wal, WalContents]:
         """Read the WAL from `start` and open it for appending.
+
+        A torn write at the end is truncated, and its segment is kept as `*.broken`.
 
         Args:
             directory: the WAL directory.
             start: the loaded snapshot; (0, 0) if there is none.
             lock: the result of `lock_newest`, if the caller holds it. It may be closed afterwards.
             reading: the WAL from `start`, if the caller has read it under `lock`.
-            repair: truncate a torn write at the end, keeping the segment as `*.broken`.
             segment_bytes: the segment size.
             fsync: whether to fsync.
 
         Raises:
-            CorruptionError: the WAL is corrupt, lacks `start`, or is torn and `repair` is off.
+            CorruptionError: the WAL is corrupt, or lacks `start`.
             ConfigError: another process has the WAL open.
             OSError: it cannot be read.
         """
@@ -184,8 +184,6 @@ class Wal:
             locked.append((needed[-1], fd))
             collector, end = reading or read_to_end(directory, start)
             if end.torn is not None:
-                if not repair:
-                    raise CorruptionError(end.segment.path, end.offset, end.torn, ADVICE)
                 collector.contents.repaired = _keep_broken(end.segment.path, fsync=fsync)
             pin(needed[-1].path, fd)
             _secure_end(fd, end, segment_bytes, fsync=fsync)

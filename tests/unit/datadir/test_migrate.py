@@ -13,7 +13,7 @@ from kvorum.datadir.lowering import lower_version
 from kvorum.datadir.migrate import migrate_storage, parse_target_version, prepare_for_stock
 from kvorum.datadir.restore import restore
 from kvorum.datadir.v2data import MARKER
-from kvorum.datadir.wal_version import V3_4, V3_5, V3_6
+from kvorum.datadir.wal_version import V3_5, V3_6
 from kvorum.errors import ConfigError, CorruptionError
 from kvorum.logs.logger import NO_LOG, Event, Level, Logger
 from kvorum.proto.raftpb import HardState
@@ -36,6 +36,8 @@ from tests.support.datadir.files import options
 from tests.support.datadir.stock_directory import OTHER, OWN, StockDirectory
 from tests.support.server.members import put_many, running
 from tests.support.storage.old_files import make_old
+
+V3_4 = Version(3, 4)
 
 
 def rows(data_dir: Path, bucket: Bucket) -> dict[bytes, bytes]:

@@ -18,6 +18,10 @@ def history(count: int, seed: int) -> list[tuple[int, bytes, bool]]:
     return changes
 
 
+def net_after(log: KeyCountLog, revision: int, start: bytes, end: bytes) -> int:
+    return sum(net for net, _ in log.nets_after(revision, start, end))
+
+
 def naive(changes: list[tuple[int, bytes, bool]], revision: int, start: bytes, end: bytes) -> int:
     return sum(
         1 if birth else -1
@@ -34,7 +38,7 @@ def test_net_count_is_creations_minus_deletions(count: int) -> None:
     last = changes[-1][0] if changes else 1
     for revision in {0, 1, last // 3, last // 2, last - 1, last, last + 5}:
         for start, end in RANGES:
-            found = log.net_after(revision, start, end)
+            found = net_after(log, revision, start, end)
             assert found == naive(changes, revision, start, end), (revision, start, end)
 
 
@@ -47,7 +51,7 @@ def test_forget_keeps_counts_of_later_revisions() -> None:
     assert len(log) <= 3 * CHUNK_CHANGES
     for revision in (compacted, compacted + 1, changes[-1][0]):
         for start, end in RANGES:
-            assert log.net_after(revision, start, end) == naive(changes, revision, start, end)
+            assert net_after(log, revision, start, end) == naive(changes, revision, start, end)
 
 
 def test_log_works_after_forgetting_everything() -> None:
@@ -55,4 +59,4 @@ def test_log_works_after_forgetting_everything() -> None:
     log.add(5, b"a", True)
     log.forget(9)
     log.add(10, b"b", True)
-    assert log.net_after(9, b"", b"") == 1
+    assert net_after(log, 9, b"", b"") == 1

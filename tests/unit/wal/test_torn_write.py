@@ -10,7 +10,7 @@ from hypothesis import strategies as st
 
 from kvorum.errors import CorruptionError
 from kvorum.proto.raftpb import Entry, HardState
-from kvorum.wal import Wal, read_wal
+from kvorum.wal import read_wal
 from kvorum.wal.segments import list_segments
 from kvorum.wal.torn_write import SECTOR_BYTES
 from tests.support.rounds import slow
@@ -72,12 +72,10 @@ def test_repaired_wal_accepts_appends(path: Path) -> None:
     assert path.stat().st_size == SEGMENT_BYTES
 
 
-def test_repair_can_be_disabled(path: Path) -> None:
+def test_reader_does_not_repair(path: Path) -> None:
     os.truncate(path, frame_offsets(path)[-1] - 3)
     before = path.read_bytes()
-    with pytest.raises(CorruptionError, match="unexpected EOF"):
-        Wal.open(path.parent, START, repair=False)
-    assert read_wal(path.parent, START).last_index == 9, "a reader never repairs"
+    assert read_wal(path.parent, START).last_index == 9
     assert path.read_bytes() == before
 
 
