@@ -36,7 +36,7 @@ MAX_TXN_OPS_DEFAULT = 128
 """Source: etcd --max-txn-ops."""
 
 WRITES, READS_AT_REVISION, NESTS, UNCHECKED = 1, 2, 4, 8
-"""Bit flags that classify a transaction."""
+"""Bit flags that classify a transaction; `check_txn` returns them."""
 Lookup = Compare | RangeRequest | DeleteRangeRequest
 """A read of a transaction: a compare, a range, or a deletion with `prev_kv`."""
 NESTED_INLINE_BYTES_MAX = 4096
@@ -100,18 +100,18 @@ def check_txn(
     """Reject a transaction with an invalid operation, too many, or a duplicate key.
 
     Args:
-        request: the transaction.
+        request: the transaction. Its nested transactions lose their unknown fields.
         rules: selects the sort option check.
         max_ops: the limit of its longest list (compares, success, failure). The remainder is the
             limit of nested transactions.
-        lookups: collects the ranges, and the compares that read more than one index key.
-        nested: if False, return `UNCHECKED` at a nested transaction. Nesting multiplies `max_ops`,
-            so the full check can be slow.
+        lookups: gets the reads of both branches, for `txn_limits`: ranges, compares of a range or
+            a value, deletes with `prev_kv`, and stand-ins for a put's read of the previous value.
+        nested: whether to check nested transactions, which can be slow: they multiply `max_ops`.
 
     Returns:
         0 if it is read-only. Otherwise it must go through Raft: `WRITES`, plus `READS_AT_REVISION`
             if a range names a revision, plus `NESTS`. As in stock, any nested transaction counts as
-            a write.
+            a write. `UNCHECKED` if it has one and `nested` is False: repeat the check on a thread.
 
     Raises:
         TooManyOpsError, EmptyKeyError, KeyNotFoundError (an empty operation),
@@ -124,7 +124,7 @@ def check_txn(
         for branch in (request.success, request.failure):
             # A single operation, as kube-apiserver sends, cannot change a key twice.
             if effects & NESTS or len(branch) > 1:
-                _changes_of(branch)
+                _check_duplicates(branch)
         return effects
     return 0
 
@@ -143,8 +143,8 @@ def _check_operations(
     request: TxnRequest, rules: Rules, max_ops: int, lookups: list[Lookup], nested: bool
 ) -> int:
     compares, success, failure = request.compare, request.success, request.failure
-    count = max(len(compares), len(success), len(failure))
-    if count > max_ops:
+    used = max(len(compares), len(success), len(failure))  # of `max_ops`
+    if used > max_ops:
         raise TooManyOpsError
     for compare in compares[:]:  # a slice is faster to iterate: it ends without an IndexError
         if not compare.key:
@@ -180,7 +180,7 @@ def _check_operations(
                     return UNCHECKED
                 let_threads_run()
                 inner = operation.request_txn
-                effects |= NESTS | _check_operations(inner, rules, max_ops - count, lookups, nested)
+                effects |= NESTS | _check_operations(inner, rules, max_ops - used, lookups, nested)
                 # `entries.canonical` does this too, but protobuf stops at a depth of 64. It comes
                 # after the check, which bounds the operations that it walks.
                 inner.DiscardUnknownFields()
@@ -189,8 +189,8 @@ def _check_operations(
     return effects
 
 
-def _changes_of(operations: Sequence[RequestOp]) -> tuple[set[bytes], IntervalSet]:
-    """Return the keys put and the intervals deleted by a branch, including nested txns.
+def _check_duplicates(operations: Sequence[RequestOp]) -> tuple[set[bytes], IntervalSet]:
+    """Check a branch with its nested txns. Returns the keys put and the intervals deleted.
 
     Raises:
         DuplicateKeyError: a key is put twice, or put and deleted.
@@ -224,8 +224,8 @@ def _changes_of(operations: Sequence[RequestOp]) -> tuple[set[bytes], IntervalSe
 
 def _add_nested(request: TxnRequest, put: set[bytes], deleted: IntervalSet) -> None:
     """Merge a nested transaction's possible changes into those of its branch."""
-    put_then, deleted_then = _changes_of(request.success)
-    put_else, deleted_else = _changes_of(request.failure)
+    put_then, deleted_then = _check_duplicates(request.success)
+    put_else, deleted_else = _check_duplicates(request.failure)
     # Only one branch runs, so both may change the same keys.
     both = put_then | put_else
     if not put.isdisjoint(both) or (deleted and any(key in deleted for key in both)):

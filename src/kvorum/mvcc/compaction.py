@@ -64,13 +64,9 @@ class Compaction:
         hashing: CompactionHashing | None = None,
         known: Iterable[bytes] = (),
     ) -> None:
-        """Start a compaction.
+        """Start a compaction at `revision`.
 
-        Args:
-            store: the MVCC store.
-            revision: the compact revision.
-            hashing: computes the compaction hash, if enabled. Not together with `known`.
-            known: rows to delete that the index has dropped already.
+        `known` are rows to delete that the index has dropped already. Not with `hashing`.
         """
         self._store = store
         self._dropped = RowQueue()
@@ -100,7 +96,7 @@ class Compaction:
         return not self._dropped.is_empty
 
     def step(self, rows_max: int | None = None) -> bool:
-        """Delete a batch of rows. Returns False if there is nothing to do right now.
+        """Hash, sweep or delete a batch. Returns False if there is nothing to do right now.
 
         Compactions run in request order. Their deletes wait for pins of older revisions. Later
         reads need none of these rows, so they cannot starve a compaction.
@@ -123,6 +119,7 @@ class Compaction:
         counters.compaction_pauses_ms.observe((now_s - step_s) * 1000)
         if has_deleted or not is_swept:
             return True
+        # Nothing is left to sweep or to delete, so the compaction is finished.
         self.took_s = now_s - self._started_s
         counters.compaction_totals_ms.observe(self.took_s * 1000)
         counters.compacted_unix_s = time_ns() / 1e9

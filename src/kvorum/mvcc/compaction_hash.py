@@ -64,9 +64,7 @@ class CompactionHashes:
 class CompactionHashing:
     """Computes a compaction hash in steps, before the compaction deletes a row.
 
-    Args:
-        revision: the compact revision.
-        previous: the previous compact revision, or `NEVER_COMPACTED`.
+    `previous` is the compact revision before `revision`, or `NEVER_COMPACTED`.
     """
 
     def __init__(self, store: Store, revision: int, previous: int) -> None:

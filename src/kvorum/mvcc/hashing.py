@@ -44,9 +44,7 @@ class HashKV:
     def __init__(self, store: Store, revision: int = 0) -> None:
         """Start the hash.
 
-        Args:
-            store: the MVCC store.
-            revision: 0 means the current one. A negative one hashes nothing, as in stock.
+        `revision` 0 means the current one. A negative one hashes nothing, as in stock.
 
         Raises:
             CompactedError, FutureRevisionError
@@ -118,14 +116,10 @@ def covered(
 
     These are all rows after the compact revision, and the earlier ones visible at `revision`. Stock
     looks the latter up in a keep set and treats an empty set as no filter, so then even rows about
-    to be compacted count.
+    to be compacted count. `keeps_any` says that this set is non-empty.
 
-    Args:
-        store: the MVCC store.
-        rows: in order, none above `revision`.
-        compact_revision: the previous compact revision.
-        revision: the last revision covered.
-        keeps_any: whether the keep set is non-empty.
+    `rows` are in order, and none is above `revision`. For the hash of a compaction,
+    `compact_revision` is that of the one before it.
     """
     split = bisect_left(rows, (first_row(max(compact_revision, 0) + 1),))
     older = rows[:split]

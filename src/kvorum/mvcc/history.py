@@ -47,11 +47,11 @@ def read_range_history(
         keys, _ = index.known_keys(key, end, count_max)
     rows: list[bytes] = []
     bound = first_row(start)
-    for one in keys:
-        found = index.rows_since(one, bound, count_max - len(keys) - len(rows))
-        if found is None:
+    for watched_key in keys:
+        key_rows = index.rows_since(watched_key, bound, count_max - len(keys) - len(rows))
+        if key_rows is None:
             return None, len(keys) + len(rows)
-        rows += found
+        rows += key_rows
     rows.sort()
     return _with_values(store, rows), len(keys) + len(rows)
 

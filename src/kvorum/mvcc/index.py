@@ -1,9 +1,9 @@
 """The in-memory key index: the revisions of each key, and the keys of a range.
 
-A key's revisions form *generations*: a tombstone ends one, and the next put starts another. They
-are stored as one byte string per key (see `record`), with no object per generation or revision.
-With 2.3 revisions a key takes about 140 bytes plus its name, and the garbage collector has nothing
-to traverse.
+A key's revisions are one byte string, its *record* (see `record`). That is a *head* of `OLDER_AT`
+bytes, with the newest row key, the create revision and the version, and then the *older* row keys,
+of `OLDER_BYTES` each. A key that was put once has only its row key, of `PUT_ROW_BYTES`. So a record
+sorts like its newest row key. With 2.3 revisions a key takes about 140 bytes plus its name.
 
 Existing keys are in `live`, and those whose newest revision is a tombstone in `dead`. So a range at
 the current revision is a slice of `live`, and its count takes two bisections.
@@ -115,7 +115,7 @@ class KeyIndex:
         self.records.update(self.packed.pop(self.packed.position_of(key)).items())
         return self.records[key]
 
-    def _rename(self, key: bytes) -> None:
+    def _share_key(self, key: bytes) -> None:
         """Make the dict use this key object, so that all containers share one."""
         if key in self.records:
             self.records[key] = self.records.pop(key)
@@ -141,16 +141,16 @@ class KeyIndex:
             self.key_counts.add(main, key, True)
             return main, 1
         if record[MARK_AT:CREATE_AT] == TOMBSTONE_MARK:  # `not is_alive`, inlined
-            self._rename(key)
+            self._share_key(key)
             self.dead.remove(key)
             self.live.add(key)
             self.key_counts.add(main, key, True)
         return self.follow(key, record, row, main)
 
     def follow(self, key: bytes, record: bytes, row: bytes, main: int) -> tuple[int, int]:
-        """Append a put to an existing record, without updating `live` and `dead`."""
+        """Like `put`, for an existing record, but without updating `live` and `dead`."""
         if len(record) == PUT_ROW_BYTES:
-            create = int.from_bytes(record[:8], "big")
+            create = int.from_bytes(record[:8], "big")  # the revision of its only put
             self._replace(key, put_head(row, create, 2) + record + PUT_PADDING)
             return create, 2
         numbers: tuple[int, int] = numbers_of(record)
@@ -162,7 +162,7 @@ class KeyIndex:
         return create, version
 
     def _with_older(self, key: bytes, record: bytes) -> bytes:
-        """Return the older-rows part of a key's next record."""
+        """Return the older rows of a key's next record, or `ELSEWHERE` if `histories` has them."""
         older = record[OLDER_AT:]
         if older == ELSEWHERE:
             self.histories[key] += record[:OLDER_BYTES]
@@ -174,13 +174,7 @@ class KeyIndex:
         return ELSEWHERE
 
     def delete(self, keys: list[bytes], rows: Iterable[bytes], main: int) -> None:
-        """Add a tombstone to each of `keys`.
-
-        Args:
-            keys: the result of `live_keys` for one range.
-            rows: the row keys of the tombstones, in key order.
-            main: the main revision of the delete.
-        """
+        """Add a tombstone from `rows` to each of `keys`, which are the `live_keys` of one range."""
         if len(keys) >= _BULK_DELETE_KEYS:
             self._delete_many(keys, rows, main)
             return
@@ -188,7 +182,7 @@ class KeyIndex:
             record = self.record(key)
             assert record is not None
             self.live.remove(key)
-            self._rename(key)
+            self._share_key(key)
             self.append_tombstone(key, record, row)
             self.key_counts.add(main, key, False)
             self.dead.add(key)
@@ -206,7 +200,7 @@ class KeyIndex:
         for key, row in zip(keys, rows, strict=True):
             # Even beyond `loose_max`: it is faster, and the next compaction removes them.
             record = records.get(key) or self._unpack(key)
-            if len(record) == PUT_ROW_BYTES:
+            if len(record) == PUT_ROW_BYTES:  # `append_tombstone`, inlined
                 records[key] = b"%b%b%b\0" % (row, TOMBSTONE_NUMBERS, record)
             else:
                 append_tombstone(key, record, row)
@@ -390,9 +384,7 @@ class KeyIndex:
 
         The index may change between batches. Cost: 0.5 µs a key, 2 µs if it loses rows.
 
-        Args:
-            revision: the compact revision.
-            keeps_tombstone: whether a tombstone at exactly that revision stays.
+        With `keeps_tombstone`, a tombstone at exactly the compact `revision` stays.
         """
         bound = first_row(revision + 1)
         tombstone_bound = first_row(revision) if keeps_tombstone else bound
@@ -432,6 +424,10 @@ class KeyIndex:
     def _sweep_key(
         self, key: bytes, record: bytes, bound: bytes, tombstone_bound: bytes
     ) -> list[bytes]:
+        """Drop and return a key's rows before `last`, its newest one below `bound`.
+
+        `last` goes too if it is a tombstone below `tombstone_bound`.
+        """
         if len(record) <= OLDER_AT and is_alive(record):  # its only row
             return []
         if record >= bound:
@@ -440,7 +436,7 @@ class KeyIndex:
             # The common case, without a search: only the newest row stays.
             self._replace(key, without_older(record[:OLDER_AT]))
             return inline_rows(record)
-        else:
+        else:  # the newest row is a tombstone, or the older ones are in `histories`
             last = record[:OLDER_BYTES].removesuffix(PUT_PADDING)
         if last is None:
             return []
@@ -451,6 +447,8 @@ class KeyIndex:
     def drop(self, key: bytes, bound: bytes) -> list[bytes]:
         """Drop a key's rows below `bound`, except its newest if that is a put.
 
+        A deleted key that loses its last row leaves the index.
+
         Returns:
             Their row keys, oldest first, with tombstone marks.
         """
@@ -458,20 +456,20 @@ class KeyIndex:
         if record is None or len(record) == PUT_ROW_BYTES:
             return []
         older, head = self._older(key, record), record[:OLDER_AT]
-        count = count_before(older, bound)
-        rows = [row_of(older, position) for position in range(count)]
-        if count * OLDER_BYTES < len(older):
-            if count:
-                self._keep(key, head, older, count)
+        dropped_count = count_before(older, bound)
+        rows = [row_of(older, position) for position in range(dropped_count)]
+        if dropped_count * OLDER_BYTES < len(older):  # some older rows stay
+            if dropped_count:
+                self._keep(key, head, older, dropped_count)
             return rows
         self.histories.pop(key, None)
-        newest = head[:OLDER_BYTES]
+        newest = head[:OLDER_BYTES]  # the row key, with the mark of a tombstone
         if newest.endswith(TOMBSTONE_MARK) and newest < bound:
             if self.records.pop(key, None) is None:
                 self.packed.remove(key)
             self.dead.remove(key)
             rows.append(newest)
-        elif count:
+        elif dropped_count:
             self._replace(key, without_older(head))
         return rows
 
@@ -482,5 +480,5 @@ class KeyIndex:
             if len(older) > COPIED_BYTES_MAX:
                 return
             del self.histories[key]
-            dropped = 0
+            dropped = 0  # the rest now fits into the record, and is already cut
         self._replace(key, head + older[dropped * OLDER_BYTES :])

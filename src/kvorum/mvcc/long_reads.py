@@ -74,7 +74,7 @@ SORTED_KEY_BYTES: Final = 150
 
 
 class _Kept:
-    """The bytes that the ranges of one streamed read have kept so far."""
+    """The bytes of encoded values that all ranges of one streamed read hold in memory."""
 
     def __init__(self) -> None:
         self.size = 0
@@ -134,6 +134,7 @@ def long_txn(store: Store, request: TxnRequest, *, streamed: bool = False) -> St
     success = _begin_branch(store, request.success, kept)
     failure = _begin_branch(store, request.failure, kept)
     steps = _txn_steps(store, request.compare, store.revision, success, failure)
+    # Pin the oldest revision that a range of either branch can read.
     named = (operation.request_range.revision for operation in (*request.success, *request.failure))
     readable = (revision for revision in named if revision >= max(store.compact_revision, 1))
     return _pinned(store, min(store.revision, min(readable, default=store.revision)), steps)
@@ -265,6 +266,7 @@ def _range_steps(
     *,
     current: bool,
 ) -> Steps:
+    """Count, select and encode. If `revision` is `current`, the index can filter and sort."""
     count = yield from counting
     if request.count_only or not count:
         return Chunks([range_tail(count, more=False)], 0)
@@ -292,14 +294,18 @@ def _range_steps(
 def _encode(
     store: Store, lists: Iterable[Sequence[bytes]], kept: _Kept | None, *, keys_only: bool
 ) -> Steps:
-    """Encode rows as the field `kvs`, a part in each step."""
+    """Encode rows as the field `kvs`, a part in each step.
+
+    `kept` is None unless the read is streamed. Then a part may stay empty, to be read from its
+    `sources` entry when the client takes it.
+    """
     parts: list[bytes] = []
     sources: dict[int, Rows] = {}
     keys = 0
-    for listed in lists:
-        if not listed:
+    for row_keys in lists:
+        if not row_keys:
             yield 0  # skipping deleted keys is a step too
-        left = listed
+        left = row_keys
         while left:
             may_locate = kept is not None and kept.size >= READ_AHEAD_BYTES and not keys_only
             part, rows = b"", _locate(store, left) if may_locate else None
@@ -437,12 +443,12 @@ def _by_values(
 ) -> _Candidates:
     target = selected.target
     for rows, values in scan_values(store, lists):
-        found = [
+        pairs = [
             (kv.key if target == SORT_BY_KEY else sort_key(kv, target), row)
             for row, kv in zip(rows, parse_all(values).kvs, strict=True)
             if not selected.filtered or matches(kv, request)
         ]
-        yield found, len(found)
+        yield pairs, len(pairs)
 
 
 def _reversed(
@@ -466,20 +472,20 @@ def _chosen(
     chosen: list[bytes] = []
     runs: list[list[tuple[Any, bytes]]] = []
     run: list[tuple[Any, bytes]] = []
-    matching = held = run_bytes = 0
-    for found, matched in candidates:
-        run += found
+    matching = held_bytes = run_bytes = 0
+    for pairs, matched in candidates:
+        run += pairs
         matching += matched
-        grown = _size(found)
-        run_bytes += grown
-        held += grown
-        yield grown
+        grown_bytes = _size(pairs)
+        run_bytes += grown_bytes
+        held_bytes += grown_bytes
+        yield grown_bytes
         if len(run) >= RUN_KEYS or run_bytes >= RUN_BYTES:
             runs.append(_sorted(run, limit, descending=descending))
-            freed = run_bytes - _size(runs[-1]) if limit else 0
+            freed_bytes = run_bytes - _size(runs[-1]) if limit else 0
             run, run_bytes = [], 0
-            held -= freed
-            yield -freed
+            held_bytes -= freed_bytes
+            yield -freed_bytes
     runs.append(_sorted(run, limit, descending=descending))
     in_order = islice(merge(*runs, key=itemgetter(0), reverse=descending), limit or None)
     while rows := [row for _, row in islice(in_order, STEP_KEYS)]:
@@ -490,7 +496,7 @@ def _chosen(
     while runs:  # freeing a million sort keys at once would be a long step
         store.work += len(runs.pop()) // 16
         yield 0
-    yield -held
+    yield -held_bytes
     return chosen, matching
 
 

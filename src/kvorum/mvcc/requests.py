@@ -128,7 +128,7 @@ def _range(
             stored = store.value(record[:PUT_ROW_BYTES])
             if request.keys_only:
                 stored = without_value(stored)
-            return b"".join((head, _KVS[len(stored)], stored, b"\x20\x01"))
+            return b"".join((head, _KVS[len(stored)], stored, b"\x20\x01"))  # count = 1
     return _range_many(store, request, revision if 0 < revision < newest else 0, head, inline)
 
 
@@ -189,7 +189,7 @@ def selects_by_index(request: RangeRequest, selected: Selection) -> bool:
 def _range_many(
     store: Store, request: RangeRequest, revision: int, head: bytes, inline: bool
 ) -> bytes | None:
-    """Read a range on the general path. `revision` is 0 for the current one."""
+    """Read a range at `revision` (0: the current one). None if it is too large for `inline`."""
     start, end = request.key, range_bound(request.range_end)
     index = store.index
     if revision:
@@ -263,6 +263,7 @@ def _rows_inline(
 ) -> list[bytes] | None:
     """Return a range's rows at a revision, or None if too many deleted keys are in the way."""
     result: list[bytes] = []
+    # The second scan makes up for the keys of the first that did not exist then.
     for limit in (fetch_max or KEYS_AT_ONCE_MAX, KEYS_AT_ONCE_MAX):
         rows, next_start = store.rows_from(start, end, revision, limit)
         result += rows
@@ -346,8 +347,8 @@ def get_fast(store: Store, key: bytes, head: bytes) -> bytes:
     if record is None or not is_alive(record):
         return head
     row = record[:PUT_ROW_BYTES]
-    stored = store.backend.get(KEY, row) or store.value(row)
-    return b"".join((head, _KVS[len(stored)], stored, b"\x20\x01"))
+    stored = store.backend.get(KEY, row) or store.value(row)  # which reports a missing row
+    return b"".join((head, _KVS[len(stored)], stored, b"\x20\x01"))  # count = 1
 
 
 # Put.
@@ -409,7 +410,7 @@ def apply_delete_range(store: Store, request: DeleteRangeRequest, *, awaited: bo
     try:
         body = delete_range_in(store, txn, request, WRITE_RESPONSE_BYTES_MAX if awaited else None)
     except CorruptionError:
-        delete_range_in(store, txn, request, None)
+        delete_range_in(store, txn, request, None)  # it failed in the read, before any delete
         txn.end()
         raise damage_status() from None
     txn.end()

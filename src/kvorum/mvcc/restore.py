@@ -81,7 +81,7 @@ def open_index(backend: Backend, rules: Rules, path: Path, log: Logger) -> Store
         CorruptionError: the bucket has an invalid row.
     """
     try:
-        return _read_behind(backend, rules, path)
+        return _load_and_catch_up(backend, rules, path)
     except UnfitIndexError as error:
         discard(path)
         rows = backend.count(KEY)
@@ -90,8 +90,9 @@ def open_index(backend: Backend, rules: Rules, path: Path, log: Logger) -> Store
     return build_index(backend, log)
 
 
-def _read_behind(backend: Backend, rules: Rules, path: Path) -> StoredIndex:
+def _load_and_catch_up(backend: Backend, rules: Rules, path: Path) -> StoredIndex:
     """Load the saved index and bring it up to date with the backend."""
+    # The stamp lists the marks of the saved indexes that fit this database; see `saved_index`.
     stamp = backend.stamp or b""
     marks = {stamp[at : at + MARK_BYTES] for at in range(0, len(stamp), MARK_BYTES)}
     saved = read_saved(path, marks, keeps_tombstone=rules.keep_tombstone_at_compact)
@@ -101,22 +102,23 @@ def _read_behind(backend: Backend, rules: Rules, path: Path) -> StoredIndex:
     if compacted > head.revision:
         # A key deleted after the save may have left no trace.
         raise UnfitIndexError("the saved index is older than the last compaction")
-    rows, revision = saved.rows, head.revision
-    for later in backend.scan(KEY, first_row(revision + 1)):
-        _repeat(index, saved.leases, later)
-        rows, revision = rows + len(later), main_of(later[-1][0])
+    row_count, revision = saved.rows, head.revision
+    for later_rows in backend.scan(KEY, first_row(revision + 1)):
+        _replay(index, saved.leases, later_rows)
+        row_count, revision = row_count + len(later_rows), main_of(later_rows[-1][0])
     removed: list[bytes] = []
     if compacted > head.finished:
         for dropped in index.sweep(compacted, keeps_tombstone=rules.keep_tombstone_at_compact):
             removed += dropped
     index.key_counts.forget(compacted)
-    made_up_rows = rows - saved.rows + len(removed)
-    rows -= len(removed)
+    made_up_rows = row_count - saved.rows + len(removed)
+    row_count -= len(removed)
+    # The database may still have any number of the rows that an unfinished compaction drops.
     pending = removed if scheduled > finished else []
     # Only this index knows the rows of a lost write. A new one would serve their keys' old values.
-    has_lost_rows = backend.count(KEY) < rows and sum(mark_lost_rows(index, backend)) > 0
-    if not (has_lost_rows or rows <= backend.count(KEY) <= rows + len(pending)):
-        raise UnfitIndexError(f"the saved index implies {rows} rows, unlike the database")
+    has_lost_rows = backend.count(KEY) < row_count and sum(mark_lost_rows(index, backend)) > 0
+    if not (has_lost_rows or row_count <= backend.count(KEY) <= row_count + len(pending)):
+        raise UnfitIndexError(f"the saved index implies {row_count} rows, unlike the database")
     return StoredIndex(
         index,
         saved.leases,
@@ -129,8 +131,7 @@ def _read_behind(backend: Backend, rules: Rules, path: Path) -> StoredIndex:
     )
 
 
-def _repeat(index: KeyIndex, leases: dict[bytes, int], rows: Sequence[Row]) -> None:
-    """Replay rows onto an index."""
+def _replay(index: KeyIndex, leases: dict[bytes, int], rows: Sequence[Row]) -> None:
     for row, stored in rows:
         check_row(row)
         kv = parse(stored)

@@ -127,7 +127,7 @@ class Saving:
         if index.histories:
             histories = {key: bytes(index.histories[key]) for key in keys if key in index.histories}
         leases = self._store.leases
-        if records and max(records) >= self._bound:
+        if records and max(records) >= self._bound:  # a key has changed since the file's revision
             leases = {key: leases[key] for key in keys if key in leases}
             keys, records = self._as_before(keys, records, histories, leases)
         self._rows += _count_rows(records) + sum(map(len, histories.values())) // OLDER_BYTES
@@ -154,21 +154,24 @@ class Saving:
         Histories and leases are changed in place. A crash may undo all later writes, and a revoke
         that is then replayed from the WAL must find the lease's former keys.
         """
-        known, before = [], []
-        for key, now in zip(keys, records, strict=True):
-            record = now
-            if now >= self._bound:
-                rows = histories.pop(key, now[OLDER_AT:]) + as_older(now)
+        old_keys, old_records = [], []
+        for key, current in zip(keys, records, strict=True):
+            record = current
+            if current >= self._bound:
+                rows = histories.pop(key, current[OLDER_AT:]) + as_older(current)
                 record = self._record_of(key, rows, histories, leases)
             if record:
-                known.append(key)
-                before.append(record)
-        return known, before
+                old_keys.append(key)
+                old_records.append(record)
+        return old_keys, old_records
 
     def _record_of(
         self, key: bytes, rows: bytes, histories: dict[bytes, bytes], leases: dict[bytes, int]
     ) -> bytes:
-        """Return a key's record as of the file's revision, or b"" if it had no row yet."""
+        """Return a key's record as of the file's revision, or b"" if it had no row yet.
+
+        `rows` are all of its row keys. Its entries in `histories` and `leases` are set to match.
+        """
         leases.pop(key, None)
         count = count_before(rows, self._bound)
         if not count:
@@ -191,11 +194,11 @@ class Saving:
 def _count_rows(records: list[bytes]) -> int:
     """Count the rows that are inline in `records`."""
     sizes = list(map(len, records))
-    single = sizes.count(PUT_ROW_BYTES)
-    others = len(sizes) - single
-    older = sum(sizes) - single * PUT_ROW_BYTES - others * OLDER_AT
+    short_count = sizes.count(PUT_ROW_BYTES)
+    head_count = len(sizes) - short_count
+    older_bytes = sum(sizes) - short_count * PUT_ROW_BYTES - head_count * OLDER_AT
     elsewhere = sizes.count(OLDER_AT + len(ELSEWHERE))
-    return len(sizes) + (older - elsewhere * len(ELSEWHERE)) // OLDER_BYTES
+    return len(sizes) + (older_bytes - elsewhere * len(ELSEWHERE)) // OLDER_BYTES
 
 
 @dataclass(slots=True)
@@ -210,12 +213,7 @@ class SavedIndex:
 
 
 def read_saved(path: Path, marks: Collection[bytes], *, keeps_tombstone: bool) -> SavedIndex:
-    """Load a saved index.
-
-    Args:
-        path: the file.
-        marks: the marks in the database.
-        keeps_tombstone: the compaction rule of the store that will use it.
+    """Load a saved index, which must have one of the database's `marks`, and its compaction rule.
 
     Raises:
         UnfitIndexError: it is missing, corrupt, or belongs to another database.

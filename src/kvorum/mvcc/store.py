@@ -92,7 +92,7 @@ class Store:
         index: the keys and their revisions.
         leases: the lease of each key that has one.
         on_events: called once per revision, with its events in order.
-        watched: while it is empty, `on_events` gets no events.
+        watched: the watch groups. While there are none, `on_events` gets revisions without events.
         on_compacted: called with each finished compaction.
         saved_revision: the revision of the saved index, or 0.
         made_up_rows: the rows that startup added to or dropped from the saved index.
@@ -137,9 +137,7 @@ class Store:
     def reload(self, backend: Backend, stored: StoredIndex | None = None) -> None:
         """Reload the store from `backend`, after a leader's snapshot.
 
-        Args:
-            backend: the new backend.
-            stored: its index, if already built (`restore.read_index`).
+        `stored` is its index, if already built (`restore.read_index`).
 
         Raises:
             CorruptionError: the bucket has an invalid row.
@@ -271,10 +269,7 @@ class Store:
     ) -> Iterator[list[tuple[bytes, bytes]]]:
         """Yield the row keys and stored values of the revisions `[start, end]`, in chunks.
 
-        Args:
-            start: not below the compact revision.
-            end: may be above the current revision.
-            chunk_rows: rows read from the backend at a time.
+        `end` may be above the current revision.
 
         Raises:
             CompactedError: `start` is compacted, or a compaction overtakes the iteration.

@@ -95,8 +95,8 @@ def planned(store: Store, request: TxnRequest) -> Plan:
     plan = Plan()
     held: CompareResults = {}
     nested = [(plan, request)]
-    for each, inner in nested:  # the list grows during the loop
-        each.decide(store, inner, held, nested)
+    for inner_plan, inner_request in nested:  # the list grows during the loop
+        inner_plan.decide(store, inner_request, held, nested)
     return plan
 
 
@@ -154,6 +154,7 @@ class Plan:
 
 
 def _check_put(store: Store, request: PutRequest, deleted: IntervalSet | tuple[()]) -> None:
+    """Check a put, and take its key out of `deleted`: the keys that earlier steps have deleted."""
     key = request.key
     # A transaction can delete a key and then put it (see the quirks in `checks`). Stock checks only
     # the prior state, and panics if the key is gone.
@@ -171,10 +172,9 @@ def _check_put(store: Store, request: PutRequest, deleted: IntervalSet | tuple[(
 
 
 def _run(store: Store, txn: WriteTxn, plan: Plan, max_response_bytes: int) -> bytes | None:
-    """Run a plan's operations.
+    """Run a plan. Returns the response body, or None if it would exceed `max_response_bytes`.
 
-    Returns:
-        The response body, or None if it would exceed `max_response_bytes`.
+    Even then, or if a read meets damage, all remaining writes run, as they do on other members.
     """
     steps, parts = iter(plan.steps), [txn_head(plan.succeeded)]
     outer: list[tuple[Iterator[Step], list[bytes]]] = []
@@ -188,8 +188,8 @@ def _run(store: Store, txn: WriteTxn, plan: Plan, max_response_bytes: int) -> by
             try:
                 op_parts = _run_one(store, txn, kind, request, max_response_bytes)
             except CorruptionError:  # an operation reads before it writes
-                left = [*(around for around, _ in outer), steps, iter([(kind, request)])]
-                _change(store, txn, _walk(left))
+                remaining = [*(around for around, _ in outer), steps, iter([(kind, request)])]
+                _change(store, txn, _walk(remaining))
                 txn.end()
                 raise damage_status() from None
             if op_parts is None:

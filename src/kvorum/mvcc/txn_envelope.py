@@ -62,28 +62,22 @@ def check_no_reuse_after_delete(request: TxnRequest, deleted: bytes | None = Non
     """Reject a put that keeps the value or lease of a key that the transaction may have deleted.
 
     The check for duplicate keys overlooks open-ended deletes, and stock panics on such a put.
-
-    Args:
-        request: the transaction.
-        deleted: all keys from this one on may have been deleted before it.
-
-    Returns:
-        `deleted` as it is after the transaction.
+    All keys from `deleted` on may be gone before the transaction. Returns that bound after it.
 
     Raises:
         KeyNotFoundError
     """
-    ends = []
+    bounds = []
     for branch in (request.success, request.failure):
-        start = deleted
+        gone_from = deleted
         for operation in branch:
             put, delete = operation.request_put, operation.request_delete_range
             if operation.HasField("request_txn"):
-                start = check_no_reuse_after_delete(operation.request_txn, start)
+                gone_from = check_no_reuse_after_delete(operation.request_txn, gone_from)
             elif delete.range_end == EVERYTHING_AFTER:
-                start = min(start or delete.key, delete.key)
-            elif (put.ignore_value or put.ignore_lease) and start and put.key >= start:
+                gone_from = min(gone_from or delete.key, delete.key)
+            elif (put.ignore_value or put.ignore_lease) and gone_from and put.key >= gone_from:
                 raise KeyNotFoundError
-        if start:
-            ends.append(start)
-    return min(ends, default=None)
+        if gone_from:
+            bounds.append(gone_from)
+    return min(bounds, default=None)

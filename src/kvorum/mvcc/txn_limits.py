@@ -55,16 +55,16 @@ class DryRun:
         if self._reloads != store.reloads or self._pin.is_revoked:  # its rows may be gone
             self.close()
             self._restart()
-        started, end_s = store.work, read_deadline_s(INLINE_STEPS_MAX)
-        self._step_began = started
+        work_before, end_s = store.work, read_deadline_s(INLINE_STEPS_MAX)
+        self._step_began = work_before
         for predicted in self._steps:
             self.work += predicted
-            if store.work - started >= INLINE_WORK_MAX or monotonic_s() >= end_s:
+            if store.work - work_before >= INLINE_WORK_MAX or monotonic_s() >= end_s:
                 passed = False
                 break
         else:
             passed = True
-        self.work += store.work - started
+        self.work += store.work - work_before
         if passed or self.work > WRITE_KEYS_MAX:
             self.close()
         if self.work > WRITE_KEYS_MAX:
@@ -81,19 +81,20 @@ class DryRun:
         self._reloads = store.reloads
         self._steps = self._run()
         self._pin = store.pins.add(store.compact_revision)
-        self.work = self._step_began = 0
+        self.work = self._step_began = 0  # the latter is `store.work` when this step began
 
     def _run(self) -> _Steps:
         store = self._store
         yield from _measure(store, self._request, self._lookups)
-        read_work, work = self.work + store.work - self._step_began, store.work
+        # `step` has yet to add the work of the current step to `self.work`.
+        read_work, counted = self.work + store.work - self._step_began, store.work
         for size_bytes in _sizes_if_large(store, self._request, self._lookups, read_work):
             if size_bytes > WRITE_RESPONSE_BYTES_MAX:
                 self._pin.release()
                 raise ReadTooLargeError
-            yield work - store.work  # these reads do not count towards `WRITE_KEYS_MAX`
-            work = store.work
-        yield work - store.work
+            yield counted - store.work  # negative: these reads do not count towards the limit
+            counted = store.work
+        yield counted - store.work
 
 
 def _measure(store: Store, request: TxnRequest, lookups: Sequence[Lookup]) -> _Steps:
@@ -151,10 +152,10 @@ def _response_sizes(store: Store, request: TxnRequest) -> Generator[int]:
             read = RangeRequest(key=operation.request_put.key)
         store.work += 1 + len(deleted)
         if read is not None and read.revision > 0:
-            is_known = store.compact_revision <= read.revision <= revision  # or apply rejects it
+            is_returned = store.compact_revision <= read.revision <= revision  # or apply fails
         else:  # what the transaction has deleted by then is not returned
-            is_known = read is not None and not any(_overlap(read, one) for one in deleted)
-        if read is not None and is_known:
+            is_returned = read is not None and not any(_overlap(read, prior) for prior in deleted)
+        if read is not None and is_returned:
             at = read.revision if read.revision > 0 else revision
             for grown_bytes in begin_range(store, read, at):
                 total_bytes += grown_bytes
@@ -187,7 +188,10 @@ def _measure_compare(store: Store, compare: Compare) -> _Steps:
 
 
 def _measure_range(store: Store, request: RangeRequest, unsized_max: int) -> _Steps:
-    """`unsized_max` is the range's share of the values that a transaction may read at any size."""
+    """Read a range as apply would, unless the index tells its work.
+
+    `unsized_max` is the range's share of the values that a transaction may read at any size.
+    """
     if 0 < request.revision < store.compact_revision:
         return  # apply rejects it unread
     revision = request.revision if 0 < request.revision < store.revision else store.revision

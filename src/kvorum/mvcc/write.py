@@ -67,12 +67,7 @@ class WriteTxn:
     def delete_range(self, start: bytes, end: bytes | None) -> int:
         """Delete a range's live keys in key order, each with its own sub revision.
 
-        Args:
-            start: the first key.
-            end: the exclusive end; None for `start` alone, b"" for unbounded.
-
-        Returns:
-            The number of deleted keys.
+        `end` is exclusive: None for `start` alone, b"" for unbounded. Returns the number of keys.
         """
         store, first = self._store, self._changes
         store.counters.deletes += 1

@@ -129,7 +129,7 @@ class HistoryWindow:
         self.share = 0.0  # how much it has read of what a round may
         self.work = 0  # in this round; see `WatchLimits.work_per_round_max`
         self._end_s = read_deadline_s(INLINE_STEPS_MAX)
-        self._is_index_crowded = False
+        self._is_index_crowded = False  # most matches are other cohorts'; see `CROWDED_RATIO`
         self._size = 0  # the bytes of this round's events
         self._parts: dict[int, Part] = {}  # by first frame; of one group, to bound the memory
         self._parts_group: WatchGroup | None = None
@@ -150,28 +150,31 @@ class HistoryWindow:
     def read(
         self, chunks: Iterable[list[tuple[bytes, bytes]]], index: WatchIndex, queue: CohortQueue
     ) -> Iterator[bool]:
-        """Collect the rows' events, absorbing the cohorts on the way. Yields between rounds."""
+        """Collect the rows' events, absorbing the cohorts on the way. Yields between rounds.
+
+        Once a round is full, it reads only to the end of that revision, and lowers `last_revision`.
+        """
         cohort, limits = self._cohort, self._limits
         rows_left, bytes_left = limits.rows_per_round_max, limits.read_bytes_max
-        last, is_full = 0, False  # the last revision is known once a round has been full
-        ahead = first_row(queue.first_from(cohort.revision))
+        final_revision, is_round_full = 0, False
+        next_cohort_row = first_row(queue.first_from(cohort.revision))
         self.share = 1.0
         for chunk in chunks:
             if monotonic_s() >= self._end_s:  # a slow disk
                 rows_left = 0
             for row, stored in chunk:
-                if last and main_of(row) != last:
+                if final_revision and main_of(row) != final_revision:
                     self.last_revision = main_of(row) - 1
                     return
-                if row >= ahead:
+                if row >= next_cohort_row:
                     queue.absorb_until(cohort, main_of(row))
-                    ahead = first_row(queue.first_from(cohort.revision))
+                    next_cohort_row = first_row(queue.first_from(cohort.revision))
                     self._is_index_crowded = False
-                if is_full:
+                if is_round_full:
                     yield True
                     self.begin_round()
                     rows_left, bytes_left = limits.rows_per_round_max, limits.read_bytes_max
-                    is_full = False
+                    is_round_full = False
                 rows_left -= 1
                 bytes_left -= len(stored)
                 if self._is_index_crowded:
@@ -183,7 +186,7 @@ class HistoryWindow:
                     or rows_left <= 0
                     or bytes_left <= 0
                 ):
-                    last, is_full = main_of(row), True
+                    final_revision, is_round_full = main_of(row), True
         self.share = 1 - min(
             rows_left / limits.rows_per_round_max, bytes_left / limits.read_bytes_max
         )
@@ -239,6 +242,7 @@ class HistoryWindow:
             last = self.last_revision if end == len(events.frames) else events.revisions[end - 1]
             part = self._parts[first] = Part(end, last, new_response(group, (), limits))
         if not part.is_complete:
+            # An event is one unit of work, and so is a KiB.
             start, work_max = first + part.response.events_count, limits.work_per_round_max
             end = min(part.end, start + work_max, events.end_of_bytes(start, work_max << 10))
             part.response.add(events.frames[start:end])
