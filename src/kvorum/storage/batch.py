@@ -50,11 +50,11 @@ class Batch:
         rows, keys = self.rows[index], self._sorted_keys[index]
         if len(keys) != len(rows):
             added = sorted(islice(reversed(rows), len(rows) - len(keys)))
-            inner = bisect_left(added, keys[-1]) if keys else 0
-            if inner:
-                low, high = bisect_left(keys, added[0]), bisect_left(keys, added[inner - 1])
-                keys[low:high] = sorted(keys[low:high] + added[:inner])
-            keys += added[inner:]
+            inner_count = bisect_left(added, keys[-1]) if keys else 0  # the others are appended
+            if inner_count:
+                low, high = bisect_left(keys, added[0]), bisect_left(keys, added[inner_count - 1])
+                keys[low:high] = sorted(keys[low:high] + added[:inner_count])
+            keys += added[inner_count:]
         return keys
 
 

@@ -25,14 +25,9 @@ class FileLock:
     def __init__(
         self, path: Path, *, wait_s: float, create: bool = True, shared: bool = False
     ) -> None:
-        """Lock `path`.
+        """Lock `path`, waiting for another holder, such as one that is shutting down.
 
-        Args:
-            path: the file.
-            wait_s: how long to wait for another holder, such as one that is shutting down.
-            create: create the file if it is missing.
-            shared: exclude only exclusive holders. This needs no write access, so it also works on
-                a read-only file system.
+        A `shared` lock needs no write access, so it also works on a read-only file system.
 
         Raises:
             ConfigError: another process still holds the lock after `wait_s` seconds.

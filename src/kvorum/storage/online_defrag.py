@@ -35,9 +35,7 @@ class RewriteCancelledError(Exception):
 class Rewrite:
     """A copy of the database that catches up and replaces it. See `Backend.begin_rewrite`.
 
-    Args:
-        path: the copy's path.
-        newest: the last committed row of the bucket `key`.
+    `path` is the copy's, and `newest` is the last committed row of the bucket `key`.
     """
 
     def __init__(self, path: Path, newest: bytes) -> None:
@@ -69,11 +67,7 @@ class Rewrite:
             self._newest = max(newest, last)
 
     def chunks(self, used: Engine) -> Iterator[Batch]:
-        """Yield one round of changes to replay, in batches.
-
-        Args:
-            used: the live file, which is read as each batch is requested.
-        """
+        """Yield one round of changes to replay. Each batch is read from the live file, `used`."""
         assert self.copy is not None
         last = self.copy.last_key(KEY)
         changed, self._changed = self._changed, [set() for _ in BUCKETS]

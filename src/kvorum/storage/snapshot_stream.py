@@ -22,9 +22,7 @@ TRAILER_BYTES: Final = 32
 class SnapshotStream:
     """The snapshot of `source`, which must stay open and unchanged. The constructor plans it.
 
-    Args:
-        source: the database.
-        tick: called for each chunk of rows in both passes; it may raise to abort.
+    `tick` is called for each chunk of rows in both passes, and may raise to abort.
 
     Raises:
         CorruptionError: `source` is corrupt.

@@ -103,7 +103,7 @@ class _Check:
 
     def tree(self, root: int, element_flag: int, bucket: bytes) -> list[tuple[bytes, bytes]]:
         """Check a tree. Returns its rows if they are buckets, which are few."""
-        found: list[tuple[bytes, bytes]] = []
+        bucket_rows: list[tuple[bytes, bytes]] = []
         stack: list[Place] = [(root, b"", None, 0)]
         while stack:
             page_id, low, high, _ = place = stack.pop()
@@ -119,17 +119,17 @@ class _Check:
                     continue
                 rows = leaf_rows(page_id, page, element_flag, bucket)
                 if element_flag:
-                    found += rows
+                    bucket_rows += rows
             except BadPage as bad:
                 self._report(bad.page_id, bad.reason)
                 if page_id < self._pages.high_water:
                     self._states[page_id] = _REACHABLE
-        return found
+        return bucket_rows
 
     def _reach(self, page_id: int, page: Page) -> bool:
         """Mark a page run as reachable. Returns False if it was already."""
         states = self._states
-        if page[4] == 1 and not states[page_id]:  # nearly always
+        if page[4] == 1 and not states[page_id]:  # nearly always: a run of one page, not met yet
             states[page_id] = _REACHABLE
             return True
         is_new = True

@@ -21,6 +21,7 @@ from kvorum.storage.damage import is_key_value
 
 _ROOT_KEYS: Final = [b""]
 _MISLED: Final = -1
+"""As `_place`: the search has met an element that points outside of its leaf."""
 
 
 @final
@@ -123,6 +124,7 @@ class Cursor:
         return read_checksum(self._pages.window, self._table + CRC_BYTES * self._place)[0]
 
     def _enter_leaf_of(self, key: bytes) -> None:
+        """Move to the leaf that would have `key`, and note its layout. Raises BadPage."""
         self._high = b""  # so that no search uses a leaf whose header is damaged
         node, keys, after = self._root, _ROOT_KEYS, 1
         while isinstance(node, Branch):
@@ -133,25 +135,26 @@ class Cursor:
             return
         pages = self._pages
         start = node * pages.page_size
-        own_id, kind, count, overflow, first = read_leaf_start(pages.window, start)
+        own_id, kind, count, overflow, first_pos = read_leaf_start(pages.window, start)
         end = start + (overflow + 1) * pages.page_size
         start += HEADER_BYTES
-        is_checked = first == ROW_BYTES * count + OVERFLOW_BYTES
+        # The first key follows the elements, and in Kvorum's leaves also the checksums.
+        has_checksums = first_pos == ROW_BYTES * count + OVERFLOW_BYTES
         if (
             own_id != node
             or kind != LEAF
-            or not (is_checked or first == ELEMENT_BYTES * count)
+            or not (has_checksums or first_pos == ELEMENT_BYTES * count)
             or node + overflow >= pages.high_water
-            or start + first > end
+            or start + first_pos > end
         ):
             raise BadPage(node, "its header has changed since the file was opened")
         if self._bucket is not KEY:  # a revision never changes, so any leaf that has it is right
-            self._read_leaf_of(key)
+            self._read_leaf_of(key)  # raises if a lost write has left another leaf here
         self._leaf, self._low = node, keys[after - 1]
         if after < len(keys):  # a branch does not know where its last leaf ends
             self._high = keys[after]
         self._start, self._end, self._count = start, end, count
-        self._table = start + ELEMENT_BYTES * count + OVERFLOW_BYTES if is_checked else 0
+        self._table = start + ELEMENT_BYTES * count + OVERFLOW_BYTES if has_checksums else 0
         self._next = 0 if key == self._low else count >> 1
 
     def _read_leaf_of(self, key: bytes) -> Page:

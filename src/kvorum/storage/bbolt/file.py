@@ -95,49 +95,49 @@ class BoltFile:
 
         Reads about 1 GB/s with values of 1 KiB.
         """
-        found = self._buckets.get(bucket)
-        if found is None:
+        tree = self._buckets.get(bucket)
+        if tree is None:
             return
-        if not found.root:
-            rows = [row for row in found.inline if row[0] >= start]
+        if not tree.root:
+            rows = [row for row in tree.inline if row[0] >= start]
             if rows:
                 yield rows
             return
         try:
-            yield from walk(self._pages, found.root, start, self._owners, found.owner, bucket)
+            yield from walk(self._pages, tree.root, start, self._owners, tree.owner, bucket)
         except BadPage as bad:
             raise self._pages.damaged(bad, bucket) from bad
 
     def packed_rows(self, bucket: bytes) -> Iterator[PackedRows]:
         """Like `rows`, but faster to hash or copy."""
-        found = self._buckets.get(bucket)
-        if found is None or not found.root:
+        tree = self._buckets.get(bucket)
+        if tree is None or not tree.root:
             yield from map(PackedRows, self.rows(bucket))
             return
         try:
-            yield from walk_packed(self._pages, found.root, self._owners, found.owner, bucket)
+            yield from walk_packed(self._pages, tree.root, self._owners, tree.owner, bucket)
         except BadPage as bad:
             raise self._pages.damaged(bad, bucket) from bad
 
     def get(self, bucket: bytes, key: bytes) -> bytes | None:
-        found = self._buckets.get(bucket)
-        if found is None:
+        tree = self._buckets.get(bucket)
+        if tree is None:
             return None
-        if not found.root:
-            return find_in(found.inline, key)
+        if not tree.root:
+            return find_in(tree.inline, key)
         try:
-            return find(self._pages, found.root, key, bucket)
+            return find(self._pages, tree.root, key, bucket)
         except BadPage as bad:
             raise self._pages.damaged(bad, bucket) from bad
 
     def last(self, bucket: bytes) -> Row | None:
-        found = self._buckets.get(bucket)
-        if found is None:
+        tree = self._buckets.get(bucket)
+        if tree is None:
             return None
-        if not found.root:
-            return found.inline[-1] if found.inline else None
+        if not tree.root:
+            return tree.inline[-1] if tree.inline else None
         try:
-            return last_row(self._pages, found.root, bucket)
+            return last_row(self._pages, tree.root, bucket)
         except BadPage as bad:
             raise self._pages.damaged(bad, bucket) from bad
 

@@ -49,11 +49,13 @@ class Freelist:
         """Begin a commit. All earlier ones must be durable; `read` has those that have a reader."""
         self._txid = txid
         self._searched.clear()
-        for last in [one for one in self._waiting if one not in read]:
-            reader = max((one for one in read if one < last), default=-1)
-            for page_id, run in self._waiting.pop(last):
-                if self._written_in[page_id] <= reader:
-                    self._waiting.setdefault(reader, []).append((page_id, run))
+        for holder in [commit for commit in self._waiting if commit not in read]:
+            # `holder` has no reader. Its runs now wait for the newest older commit that has one,
+            # unless they were written after that.
+            older_reader = max((commit for commit in read if commit < holder), default=-1)
+            for page_id, run in self._waiting.pop(holder):
+                if self._written_in[page_id] <= older_reader:
+                    self._waiting.setdefault(older_reader, []).append((page_id, run))
                 else:
                     self._is_free[page_id : page_id + run] = _FREE * run
                     for block in range(page_id // BLOCK_PAGES, (page_id + run) // BLOCK_PAGES + 1):

@@ -104,6 +104,7 @@ class TreeLoader:
         return nodes
 
     def _load_leaf(self, page_id: int, page: Page, depth: int) -> None:
+        """Validate a leaf, and count its rows (`page[3]`). Raises BadPage."""
         if self._leaf_depth not in {-1, depth}:
             raise BadPage(page_id, f"a leaf at depth {depth}, others at {self._leaf_depth}")
         self._leaf_depth = depth

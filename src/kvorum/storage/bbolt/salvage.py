@@ -103,6 +103,7 @@ class Salvage:
 
 
 def _leaf_items(page_id: int, page: Page, bucket: bytes, *, names_losses: bool) -> list[Row | Loss]:
+    """Return a leaf's sound rows and its losses. `names_losses` tries to mend a damaged row."""
     with suppress(BadPage):
         return [*leaf_rows(page_id, page, 0, bucket)]
     if (written := _as_written(page)) is not None:
@@ -111,11 +112,12 @@ def _leaf_items(page_id: int, page: Page, bucket: bytes, *, names_losses: bool) 
         rows = parse_leaf(page_id, page, 0)
         damaged = damaged_places(page, rows, bucket)
         return [Loss(row) if place in damaged else row for place, row in enumerate(rows)]
+    # `page[3]` is the count. If it is 0 or too large for the run, no row can be found.
     if not page[3] or LEAF_BYTES + ROW_BYTES * page[3] > page[2] - page[1]:
         return [Loss()]
     items = [
-        checked_row(page, place) or _loss_of(row_at(page, place) if names_losses else None, stored)
-        for place, stored in enumerate(stored_checksums(page))
+        checked_row(page, place) or _loss_of(row_at(page, place) if names_losses else None, crc)
+        for place, crc in enumerate(stored_checksums(page))
     ]
     is_count_right = read_leaf_start(page[0], page[1])[4] == ROW_BYTES * page[3] + OVERFLOW_BYTES
     return items if is_count_right else [*items, Loss()]
@@ -125,6 +127,7 @@ def _as_written(page: Page) -> Page | None:
     """Return a leaf with its former count, if that was lowered, as `bbolt surgery` does."""
     data, base, end, count, run = page
     first = read_leaf_start(data, base)[4]
+    # The first `pos` implies the count: try a leaf without checksums, and one with them.
     for written, rest in (divmod(first, ELEMENT_BYTES), divmod(first - OVERFLOW_BYTES, ROW_BYTES)):
         if not rest and written > count and base + HEADER_BYTES + first <= end:
             return data, base, end, written, run

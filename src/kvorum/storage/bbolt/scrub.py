@@ -57,7 +57,7 @@ def scrub_step(view: View, bucket: Bucket, start: bytes) -> Scrubbed:
             ):
                 step.found.next_key = low
                 break
-            if isinstance(node, int) or low >= start:  # an earlier step has had other branches
+            if isinstance(node, int) or low >= start:  # an earlier step checked the other branches
                 step.check(node, low, high)
             leaves_count += isinstance(node, int)
         step.found.reads_count, step.found.read_bytes = file.reads_count, file.read_bytes
@@ -81,7 +81,7 @@ class _Step:
                 _check_branch(node, kind, page)
             elif page_id != self._root_id:
                 self._check_leaf(page_id, kind, page)
-            elif kind != BRANCH:
+            elif kind != BRANCH:  # the root bucket, whose rows are the buckets
                 leaf_rows(page_id, page, BUCKET_FLAG)
             if len(errors) == errors_count:
                 self._compare_with_cache(page_id, page)

@@ -103,7 +103,7 @@ class LmdbFile:
     def _stored_rows(self, table: Table, start: bytes) -> Iterator[list[Row]]:
         pages = self._pages
         rows: list[Row] = []
-        size, count, previous, is_whole_table = 0, 0, b"", not start
+        chunk_bytes, row_count, previous, is_whole_table = 0, 0, b"", not start
         tails = self._tail_cursors(table)
         for number in pages.leaves(table, start):
             part = self._leaf(number, previous, tails)
@@ -112,17 +112,17 @@ class LmdbFile:
                 del part[: bisect_left(part, (start,))]
                 start = b"" if part else start
             rows += part
-            count += len(part)
-            size += sum([len(value) for _, value in part])
-            if size >= LIST_BYTES or len(rows) >= _LIST_ROWS:
+            row_count += len(part)
+            chunk_bytes += sum([len(value) for _, value in part])
+            if chunk_bytes >= LIST_BYTES or len(rows) >= _LIST_ROWS:
                 yield rows
-                rows, size = [], 0
+                rows, chunk_bytes = [], 0
         if rows:
             yield rows
         if not is_whole_table:
             return
-        if count != table.entries:
-            pages.damaged(0, f"{count} rows, but {table.entries} noted")
+        if row_count != table.entries:
+            pages.damaged(0, f"{row_count} rows, but {table.entries} noted")
         for cursor in tails:
             if cursor.found_count != cursor.table.entries:
                 pages.damaged(0, f"{cursor.found_count} tails, but {cursor.table.entries} noted")

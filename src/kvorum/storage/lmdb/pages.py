@@ -96,6 +96,7 @@ class Pages:
             os.close(fd)
         self._format = 3 if has_magic(self._map[:PAGE_BYTES_MIN], 3) else 1
         self._head = _HEADS[self._format]
+        # Where offsets in a page count from, and 1 if keys are padded to an even length.
         self._origin, self._key_padding = (self._head.size, 1) if self._format == 3 else (0, 0)
         try:
             self._read_metas()

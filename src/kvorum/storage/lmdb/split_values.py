@@ -61,7 +61,7 @@ class Joiner:
         is_full = size == self._head_bytes_min or (size + HEAD_BYTES) % self._page_bytes == 0
         if not is_full or len(row) != REVISION_BYTES or row[8:15] != _SMALL_SUB:
             return head
-        first = self._tails[0].get(row[:8] + b"1" + row[15:])
+        first = self._tails[0].get(row[:8] + b"1" + row[15:])  # main, `1`, the low bytes of sub
         if first is not None:
             if len(first) < self._tail_bytes:
                 return head + first
