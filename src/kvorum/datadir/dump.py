@@ -119,9 +119,7 @@ def find_wal_directory(path: Path) -> Path:
 def dump_wal(path: Path, wanted: WalFilter = WalFilter()) -> Iterator[WalRecord]:
     """Yield the WAL records in file order, including entries that were later overwritten.
 
-    Args:
-        path: A data directory, a member directory or a WAL directory.
-        wanted: Selects the records.
+    `path` is a data directory, a member directory or a WAL directory.
 
     Raises:
         ConfigError: There is no WAL.
@@ -206,6 +204,7 @@ def _records(directory: Path) -> Iterator[tuple[Path, int, int, bytes]]:
 
 
 def _next_crc(kind: int, crc: int, stored: int, body: bytes) -> int:
+    """Verify a record's CRC, and return it. The first CRC record continues a purged segment's."""
     if kind != CRC:
         crc = extend_crc(crc, body)
     if stored != crc and not (kind == CRC and crc == 0):

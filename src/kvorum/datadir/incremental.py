@@ -125,12 +125,7 @@ class PointInTimeView:
     """
 
     def __init__(self, source: DatabaseFile, changes: Path | None, revision: int) -> None:
-        """Create the view.
-
-        Args:
-            source: The full backup.
-            changes: The incremental backup that follows it. The two may overlap.
-            revision: The last revision to include.
+        """View a full backup with the incremental `changes` that follow it. They may overlap.
 
         Raises:
             ConfigError: The changes end before `revision`.

@@ -94,6 +94,7 @@ def _has_last_entry(log: WalContents, index: int, term: int) -> bool:
     terms = [start.term, *(entry.term for entry in log.entries)]
     if index <= log.last_index and terms[index - start.index] == term:
         return True
+    # The copy may overrule only uncommitted entries, and terms never decrease along a log.
     if index <= commit or term < terms[max(commit - start.index, 0)]:
         raise OtherHistoryError(f"its entry {index} of term {term} contradicts the Raft log")
     return False

@@ -162,25 +162,26 @@ class _Keys:
     saved_revision: int = 0
 
     def __post_init__(self) -> None:
-        previous = b""
+        """Read the bucket. Consecutive losses that cannot be named form one gap."""
+        last_row = b""
         for item in self.salvage.rows(KEY.name):
             if isinstance(item, Loss):
                 named = self._name_of(item)
             else:
                 key, created, _, _ = summary_of(item[1])
                 named = item[0], key, created
-            is_open = bool(self.gaps) and self.gaps[-1].before is None
+            is_in_gap = bool(self.gaps) and self.gaps[-1].before is None
             if named is None:
-                self.gaps += [] if is_open else [_Gap(previous)]
+                self.gaps += [] if is_in_gap else [_Gap(last_row)]
                 continue
-            previous, key, created = named
+            last_row, key, created = named
             self.created[key] = created
-            if is_open:
-                self.gaps[-1].before = previous
+            if is_in_gap:
+                self.gaps[-1].before = last_row
             if isinstance(item, Loss):
-                self.lost[previous] = key
-            self.newest[key] = previous
-        self.revision = main_of(previous)
+                self.lost[last_row] = key
+            self.newest[key] = last_row
+        self.revision = main_of(last_row)
 
     def _name_of(self, loss: Loss) -> tuple[bytes, bytes, int] | None:
         """Return a damaged row's row key, user's key and `create_revision`, if they are credible.
@@ -195,6 +196,7 @@ class _Keys:
             check_row(row)
             if loss.is_exact:
                 return row, *summary_of(stored)[:2]
+            # A KeyValue begins with key, create_revision and mod_revision, each after a tag byte.
             size, start = read_varint(stored, 1)
             key, revision = stored[start : start + size], main_of(row)
             created, mod_at = read_varint(stored, start + size + 1)
@@ -207,6 +209,7 @@ class _Keys:
         """Find the keys whose newest row, when the index was saved, is in a gap."""
         size = saved_index.MARK_BYTES
         marks = {stamp[at : at + size] for at in range(0, len(stamp), size)}
+        # The member's compaction rule is unknown here, and the file loads only with that.
         for keeps_tombstone in (True, False) if self.gaps else ():
             with suppress(saved_index.UnfitIndexError):
                 saved = saved_index.read_saved(path, marks, keeps_tombstone=keeps_tombstone)

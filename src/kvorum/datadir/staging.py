@@ -37,7 +37,7 @@ class Staging:
         self._data_dir = data_dir
         self.wal_dir = wal_dir or data_dir / "member" / "wal"
         suffix = f"{MARK}{os.getpid()}"
-        self._in_place = is_directory(data_dir)
+        self._in_place = is_directory(data_dir)  # the second case in the module's docstring
         if self._in_place:
             self.staged = data_dir / f"member{suffix}"
             """A complete data directory until `commit`, apart from a separate WAL."""
@@ -45,6 +45,7 @@ class Staging:
         else:
             self.staged = data_dir.with_name(data_dir.name + suffix)
             self._moves = [(self.staged, data_dir)]
+        # `_moves` has the renames of `commit`, as (staged, final). `_wal` is the staged WAL.
         self._wal_is_separate = wal_dir is not None and not _is_below(wal_dir, self._moves[0][1])
         self._wal_in_place = self._wal_is_separate and is_directory(self.wal_dir)
         if self._wal_in_place:

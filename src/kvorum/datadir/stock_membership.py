@@ -103,12 +103,9 @@ def read_state(
 ) -> StockState:
     """Replay the membership up to `consistent_index`, and scan the remaining entries.
 
-    Args:
-        cluster_id: From the WAL metadata.
-        snapshot: The latest Raft snapshot that the WAL records.
-        log_entries: All entries after the snapshot.
-        consistent_index: The database's consistent index, at least the snapshot's index.
-        database_rows: The membership buckets, if they are authoritative.
+    `snapshot` is the latest that the WAL records, and must not be after `consistent_index`.
+    `log_entries` follow it. If the membership buckets are authoritative, they are `database_rows`,
+    and are only checked against the log.
 
     Raises:
         DecodeError: The snapshot or an entry is malformed, or they are inconsistent.
@@ -212,7 +209,10 @@ def _ids(numbers: list[int]) -> str:
 
 
 def _take(state: StockState, entry: Entry, is_applied: bool, *, from_log: bool) -> None:
-    """Process one entry. With `from_log`, also apply its effect on the membership."""
+    """Collect an entry's v2 data and, unless it `is_applied`, its unknown request types.
+
+    With `from_log`, the membership is being rebuilt from the log, so the entry also changes that.
+    """
     data = entry.data
     if not data:
         return
@@ -233,9 +233,7 @@ def _take(state: StockState, entry: Entry, is_applied: bool, *, from_log: bool) 
     if from_log:
         _apply(state.cluster, request)
     elif not is_applied:
-        names = [
-            found.name for found, _ in request.ListFields() if found.name not in _HEADER_FIELDS
-        ]
+        names = [part.name for part, _ in request.ListFields() if part.name not in _HEADER_FIELDS]
         state.unknown += [name for name in names if name not in entries.KNOWN_FIELDS]
 
 

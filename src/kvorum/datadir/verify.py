@@ -35,10 +35,6 @@ _Report = Callable[[Path, str], None]
 def verify_data_dir(data_dir: Path, wal_dir: Path | None = None) -> list[str]:
     """Run the checks of a startup, and more, on a stopped member's files.
 
-    Args:
-        data_dir: The data directory.
-        wal_dir: The member's `--wal-dir`, if any.
-
     Returns:
         The problems found, each with a file name and a reason.
 
@@ -55,16 +51,16 @@ def verify_data_dir(data_dir: Path, wal_dir: Path | None = None) -> list[str]:
         _attempt(lambda: _require_idle_wal(wal_dir), wal_dir, report)
         wal = _attempt(lambda: summarize_wal(wal_dir), wal_dir, report)
         snapshot = _check_snapshots(member.snap_dir, wal, report)
-        known = set() if snapshot is None else _members_of(snapshot)
+        member_ids = set() if snapshot is None else _members_of(snapshot)
         database = _attempt(member.open_database, member.database, report)
         if database is not None:
             with database:
-                known |= _check_database(database, member.snap_dir, wal, snapshot, report)
+                member_ids |= _check_database(database, member.snap_dir, wal, snapshot, report)
     if wal is not None:
-        known |= wal.added_members
+        member_ids |= wal.added_members
         if not wal.metadata.NodeID:
             report(wal_dir, "the WAL has no metadata record with a member ID")
-        elif known and wal.metadata.NodeID not in known:
+        elif member_ids and wal.metadata.NodeID not in member_ids:
             report(
                 wal_dir,
                 f"the WAL belongs to member {hex_id(wal.metadata.NodeID)}, which is not a member "
@@ -214,8 +210,8 @@ class WalSummary:
     state: HardState = field(default_factory=HardState)
     snapshots: list[WalSnapshot] = field(default_factory=list)
     added_members: set[int] = field(default_factory=set)
-    _written: bytes | None = None
-    _is_first: bool = True
+    _raw_metadata: bytes | None = None
+    _awaits_first_entry: bool = True
 
     def take(self, kind: int, data: bytes) -> None:
         """Add one WAL record."""
@@ -232,19 +228,19 @@ class WalSummary:
             self._take_metadata(data)
 
     def _take_entry(self, entry: Entry) -> None:
-        if entry.index > self.last_index + 1 and not self._is_first:
+        if entry.index > self.last_index + 1 and not self._awaits_first_entry:
             raise DecodeError(
                 f"wal: slice bounds out of range: entry {entry.index} follows {self.last_index}"
             )
-        self._is_first = False
+        self._awaits_first_entry = False
         self.last_index = entry.index
         if entry.type == EntryType.CONF_CHANGE and entry.data:
             self.added_members.add(ConfChange.decode(entry.data).node_id)
 
     def _take_metadata(self, data: bytes) -> None:
-        if self._written is not None and self._written != data:
+        if self._raw_metadata is not None and self._raw_metadata != data:
             raise DecodeError("wal: conflicting metadata found")
-        self._written = data
+        self._raw_metadata = data
         try:
             self.metadata = Metadata.FromString(data)
         except ProtobufDecodeError as error:
