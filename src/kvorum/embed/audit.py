@@ -19,10 +19,10 @@ class Auditing:
     def __init__(self, config: Config, log: Logger) -> None:
         rotation = parse_rotation(config.log_rotation_config_json)
         self._file = AuditFile(config.audit_log, rotation, log)
-        one_of = config.audit_log_reads
+        reads_per_sample = config.audit_log_reads
         self.log = AuditLog(
             self._file.write,
-            reads=1 / one_of if one_of else 0.0,
+            reads=1 / reads_per_sample if reads_per_sample else 0.0,
             prefixes=[prefix.encode() for prefix in config.audit_log_prefixes],
         )
 

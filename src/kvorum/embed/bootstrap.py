@@ -89,11 +89,8 @@ def build_new_cluster(
 ) -> tuple[Bootstrap, Member]:
     """Return the cluster to bootstrap and the local member in it.
 
-    Args:
-        config: The member's configuration.
-        resolve: Resolves host names, to compare the advertised peer URLs. None skips that.
-        named: The initial members, if they come from discovery instead of `--initial-cluster`.
-        token: Overrides `--initial-cluster-token`.
+    Without `resolve`, the advertised peer URLs are not compared. `named` and `token` override
+    `--initial-cluster` and `--initial-cluster-token`, as discovery does.
 
     Raises:
         ConfigError: The initial members are invalid or do not include this member.
@@ -185,8 +182,8 @@ async def _join(
     except DecodeError as error:
         raise ConfigError(f"cannot fetch cluster info from peer urls: {error}") from None
     # A URL that both sides spell alike needs no lookup: it may be that of a member that is down.
-    listed = {url for urls in named.values() for url in urls}
-    differing = sorted(listed ^ {url for member in members for url in member.peer_urls})
+    configured_urls = {url for urls in named.values() for url in urls}
+    differing = sorted(configured_urls ^ {url for member in members for url in member.peer_urls})
     lookups = (_resolving(partial(_resolved, url)) for url in differing)
     resolved = dict(zip(differing, await asyncio.gather(*lookups), strict=True))
 
@@ -220,7 +217,7 @@ def _match(
     cluster_id: int, theirs: list[Member], named: InitialMembers, token: str, key_of: UrlsKey
 ) -> None:
     """Fail if `--initial-cluster` does not match the cluster's actual members."""
-    listed = " ".join(map(_printed, theirs))
+    printed = " ".join(map(_printed, theirs))
     problem = ""
     if len(theirs) != len(named):
         problem = "member count is unequal"
@@ -228,7 +225,7 @@ def _match(
         problem = _unmatched(theirs, named, token, key_of)
     if problem:
         raise ConfigError(
-            f"error validating peerURLs {{ClusterID:{hex_id(cluster_id)} Members:[{listed}] "
+            f"error validating peerURLs {{ClusterID:{hex_id(cluster_id)} Members:[{printed}] "
             f"RemovedMemberIDs:[]}}: {problem}; --initial-cluster must name exactly the members "
             "that `etcdctl member list` shows"
         )
@@ -239,6 +236,7 @@ def _unmatched(theirs: list[Member], named: InitialMembers, token: str, key_of: 
     ours = {key_of(urls) for urls in named.values()}
     for member in sorted(theirs, key=lambda member: member.id):
         if key_of(member.peer_urls) not in ours:
+            # etcd's text names the mismatch with the configured member that has the highest ID.
             by_id = {bootstrap_member_id(urls, token): urls for urls in named.values()}
             last = by_id[max(by_id)]
             return (
@@ -273,6 +271,7 @@ async def _check_version(
 ) -> None:
     """Fail if the cluster version is incompatible with this member's version."""
     ours = config.version
+    # During a downgrade, the cluster may still be one minor version ahead.
     newest = (ours.major, ours.minor + await _is_downgraded(members, queries))
     reached = False
     for member in members:

@@ -31,10 +31,7 @@ async def discover_cluster(config: Config, token: str, log: Logger) -> InitialMe
     There is no timeout, since the others may start much later. A member that is restarted while
     waiting resumes; stock rejects it with `--discovery` as a duplicate.
 
-    Args:
-        config: The member's configuration.
-        token: Identifies the cluster. Member IDs are derived from it.
-        log: Receives progress messages.
+    `token` identifies the cluster. Member IDs are derived from it.
 
     Raises:
         ConfigError: The token has no size, the cluster is full, or a registration is invalid.

@@ -90,7 +90,7 @@ class V2Discovery:
     async def register(self, member: Registered) -> None:
         response = await self._request(f"/{member.id_hex}?prevExist=false", {"value": member.urls})
         if response.get("errorCode") != _EXISTS:  # it exists if an earlier response was lost
-            _node(response)
+            _node(response)  # raises for any other error
 
     async def wait_change(self, registry: Registry) -> None:
         while True:

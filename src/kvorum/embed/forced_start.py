@@ -3,7 +3,7 @@
 The flag acts on every start, so a restart would remove the members that were added since, and lose
 the writes that they have acknowledged meanwhile. A forced start therefore leaves a marker, and the
 next one asks the stored members whether they run. Ignoring the flag instead would be unsafe: the
-directory may be a copy, which must not join the cluster as a twin.
+directory may be a copy, which must not join the cluster with the original's member ID.
 
 A member that is down cannot be told from one that is lost, so it is still removed, as in a second
 disaster. `kvorum doctor` reports the flag before that can happen.

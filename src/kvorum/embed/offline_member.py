@@ -54,7 +54,7 @@ async def _force_new_cluster(data_dir: str, wal_dir: str, version: str) -> None:
     server.stopping.set()
     server.node.start(at_once=False)
     if server.failed.done():
-        server.failed.result()
+        server.failed.result()  # raises the failure
     server.state.caught_up()
     await server.stop()
 

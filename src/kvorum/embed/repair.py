@@ -112,23 +112,23 @@ class Repair:
                 await damage.found.wait()
             started_s = monotonic_s()
             try:
-                return await self._fetch_beside(server)
+                return await self._fetch_while_serving(server)
             except (ObstacleError, OSError) as obstacle:
                 self._report(obstacle)
             await asyncio.sleep(max(RETRY_S, monotonic_s() - started_s))
 
-    async def _fetch_beside(self, server: EtcdServer) -> Copy:
+    async def _fetch_while_serving(self, server: EtcdServer) -> Copy:
         cluster, snap_dir = server.state.cluster, server.directories.snap
         options = peer_options(self._config, self._security, server.member_id, cluster.id)
         peers = [member for member in cluster.members() if member.id != server.member_id]
         peers.sort(key=lambda member: member.id == server.node.leader_id())  # spare the leader
         await asyncio.to_thread(self._check_allowed, peers, snap_dir)
-        await _check_spare(server, options)
+        await _check_quorum_without_us(server, options)
         # The WAL must still begin at or before the copy's index when the member stops.
-        index_min = server.snapshotter.hold()
+        index_min = server.snapshotter.hold()  # after a success, the restart ends the hold
         try:
             copy = await self._fetch(peers, options, snap_dir, index_min)
-            await _check_spare(server, options)
+            await _check_quorum_without_us(server, options)
             if not server.maintenance.damage.is_known:
                 raise ObstacleError("the damage has gone meanwhile")
         except BaseException:
@@ -274,7 +274,7 @@ async def _reach(peer: Member, options: PeerOptions) -> tuple[str, RepairState]:
     return peer.peer_urls[-1], await fetch_state(peer.peer_urls[-1], options)
 
 
-async def _check_spare(server: EtcdServer, options: PeerOptions) -> None:
+async def _check_quorum_without_us(server: EtcdServer, options: PeerOptions) -> None:
     """Raise ObstacleError unless the other voters keep a quorum while this member restarts.
 
     Of two damaged members, the one with the lower ID goes first.
