@@ -83,14 +83,10 @@ def parse_gates(text: str) -> dict[str, bool]:
 
 
 def gate_fields(chosen: Mapping[str, bool], version: Version) -> dict[str, bool]:
-    """Return the `Config` fields that the gates set.
-
-    Args:
-        chosen: The given gates, by name.
-        version: The emulated version. Newer gates are unknown.
+    """Return the `Config` fields that the `chosen` gates set.
 
     Raises:
-        ConfigError: A gate is unknown.
+        ConfigError: A gate is unknown in the emulated `version`.
     """
     values = _values(chosen, version)
     return {GATES[name].field: value for name, value in values.items() if GATES[name].field}

@@ -47,14 +47,14 @@ class Demand(NamedTuple):
 def check_protection(config: Config) -> None:
     """Raise UnprotectedError if a setting asks for a check that its port cannot make."""
     demands = list(_demands_in(config))
-    checking = {demand.port for demand in demands if demand.check is Check.CERTIFICATE}
+    verifying_ports = {demand.port for demand in demands if demand.check is Check.CERTIFICATE}
     for port, _, setting in demands:
         if port == "client" and (url := _open_client_url(config)):
             raise UnprotectedError(
                 f"{setting} has no effect without an https client URL, so anyone could connect to "
                 f"{escaped(url)}; change that URL to https, or remove the setting"
             )
-        if port not in checking and _has_tls(config, port):
+        if port not in verifying_ports and _has_tls(config, port):
             flag = "--peer-trusted-ca-file" if port == "peer" else "--trusted-ca-file"
             raise UnprotectedError(
                 f"{setting} has no effect without a trusted CA, so anyone could connect to the "

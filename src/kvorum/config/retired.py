@@ -106,19 +106,19 @@ def replace_retired(given: Mapping[str, Given]) -> dict[str, Given]:
     Raises:
         ConfigError: a flag asks for the v2 API, or contradicts its successor.
     """
-    current = {name: one for name, one in given.items() if name not in RETIRED}
-    for flag, one in _changed(given):
+    current = {name: setting for name, setting in given.items() if name not in RETIRED}
+    for flag, setting in _changed(given):
         if flag.refusal:
-            flag.check_supported(one.value, one.text)
+            flag.check_supported(setting.value, setting.text)
         elif flag.name == "debug":  # it overrides --log-level
             current[flag.replaced_by] = Given("debug", "debug")
         elif flag.replaced_by:
-            new, other = FLAGS[flag.replaced_by], current.get(flag.replaced_by)
-            if other and other.value not in (one.value, new.parse(new.default)):
+            successor, other = FLAGS[flag.replaced_by], current.get(flag.replaced_by)
+            if other and other.value not in (setting.value, successor.parse(successor.default)):
                 raise ConfigError(
-                    f"--{flag.name} and --{new.name} differ; put both into --{new.name}"
+                    f"--{flag.name} and --{successor.name} differ; put both into --{successor.name}"
                 )
-            current[new.name] = one
+            current[successor.name] = setting
     return current
 
 
