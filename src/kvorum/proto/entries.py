@@ -90,9 +90,7 @@ def canonical(request: Any, raw: bytes) -> bytes:
     of the wrong type is skipped here but crashes a stock member. A typical put costs 0.4 µs, other
     requests 1 µs or more.
 
-    Args:
-        request: parsed from `raw`. Its unknown fields are discarded.
-        raw: the client's bytes.
+    `request` was parsed from the client's bytes, `raw`. Its unknown fields are discarded.
 
     Raises:
         DecodeError: `raw` has an error that the protobuf library ignores.
@@ -124,7 +122,7 @@ def encode(tag: bytes, request: bytes, request_id: int, auth_fields: bytes = b""
         auth_fields: the result of `auth_header`; empty while authentication is disabled.
     """
     size = varint(len(request))
-    if auth_fields or request_id < 0x4000:
+    if auth_fields or request_id < 0x4000:  # otherwise most of the header is cached
         header = b"\x08%b%b" % (varint(request_id), auth_fields)
         return b"%b%b%b%b%b%b" % (tag, size, request, _HEADER, varint(len(header)), header)
     head, last_digits = _around_digits(request_id >> 14)

@@ -27,13 +27,14 @@ _ANONYMOUS: Final = re.compile(
 def parse_fast_put(raw: bytes) -> FastPut | None:
     """Parse a canonical put of only a key and a value of typical sizes, or return None.
 
-    Such a request is valid, and every member parses it alike.
+    Such a request is valid, and every member parses it alike. Its bytes are 0x0A, a length of one
+    byte, the key, 0x12, a length of one or two bytes, and the value.
     """
     try:
-        end = raw[1] + 2
-        if raw[0] != 0x0A or not 2 < end < 0x82 or raw[end] != 0x12:
+        key_end = raw[1] + 2
+        if raw[0] != 0x0A or not 2 < key_end < 0x82 or raw[key_end] != 0x12:
             return None
-        size, start = raw[end + 1], end + 2
+        size, start = raw[key_end + 1], key_end + 2
         if size > 0x7F:
             size += (raw[start] << 7) - 0x80
             start += 1
@@ -43,7 +44,7 @@ def parse_fast_put(raw: bytes) -> FastPut | None:
         return None
     if not size or start + size != len(raw):
         return None
-    return FastPut(raw[2:end], raw[start:])
+    return FastPut(raw[2:key_end], raw[start:])
 
 
 def parse_fast_get(raw: bytes) -> FastGet | None:
@@ -63,37 +64,41 @@ def parse_fast_txn(raw: bytes) -> FastTxn | None:
     """Parse kube-apiserver's write, or return None.
 
     The fields are read from their expected positions, and everything around the value is then
-    re-encoded. Only if that reproduces `raw` is it canonical.
+    re-encoded. Only if that reproduces `raw` is it canonical. The fields, with their tags in hex:
+
+        0A compare  10 target = MOD, 1A key, 30 mod_revision
+        12 success  12 request_put: 0A key, 12 value, and optionally 18 lease
+        1A failure  0A request_range: 0A key; this branch is optional
     """
-    at = 2 if len(raw) < 2 or raw[1] < 0x80 else 3
+    at = 2 if len(raw) < 2 or raw[1] < 0x80 else 3  # after the compare's tag and length
     if raw[at : at + 3] != _BY_MOD:
         return None
     try:
         key_bytes, key_start = read_varint(raw, at + 3)
         key = raw[key_start : key_start + key_bytes]
         revision, compare_end = read_varint(raw, key_start + key_bytes + 1)
-        sized = varint(key_bytes) + key
-        named = b"\x0a" + sized
-        put_start = raw.index(named, compare_end)
-        size, start = read_varint(raw, put_start + len(named) + 1)
+        sized_key = varint(key_bytes) + key
+        key_field = b"\x0a" + sized_key
+        put_start = raw.index(key_field, compare_end)
+        size, start = read_varint(raw, put_start + len(key_field) + 1)
         end = start + size
         lease = read_varint(raw, end + 1)[0] if raw[end : end + 1] == b"\x18" else 0
     except IndexError, ValueError, DecodeError:
         return None
     if not key or not start < end <= len(raw) or (revision | lease) >> 63:
         return None
-    compare = _BY_MOD + sized + b"\x30" + varint(revision)
-    before = named + b"\x12" + varint(size)
-    behind = b"\x18" + varint(lease) if lease else b""
-    put_bytes = len(before) + size + len(behind)
+    compare = _BY_MOD + sized_key + b"\x30" + varint(revision)
+    pre_value = key_field + b"\x12" + varint(size)
+    post_value = b"\x18" + varint(lease) if lease else b""
+    put_bytes = len(pre_value) + size + len(post_value)
     put = b"\x12" + varint(put_bytes)
     success = b"\x12" + varint(len(put) + put_bytes)
-    if raw[:start] != b"".join((b"\x0a", varint(len(compare)), compare, success, put, before)):
+    if raw[:start] != b"".join((b"\x0a", varint(len(compare)), compare, success, put, pre_value)):
         return None
-    gets = len(raw) > end + len(behind)
+    gets = len(raw) > end + len(post_value)
     if gets:
-        behind += delimited(b"\x1a", delimited(b"\x0a", named))
-    if raw[end:] != behind:
+        post_value += delimited(b"\x1a", delimited(b"\x0a", key_field))
+    if raw[end:] != post_value:
         return None
     return FastTxn(raw, key, revision, raw[start:end], lease, gets)
 

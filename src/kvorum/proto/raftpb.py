@@ -117,6 +117,8 @@ def _quick_entry(data: bytes, at: int, end: int) -> Entry | None:
     """Decode an entry in etcd's encoding with typical field sizes, or return None.
 
     It takes a third of the time of `_any_entry`, on every entry at startup and on a follower.
+    It expects 0x08 type, 0x10 term, 0x18 index and 0x22 data, with varints of up to 1, 1, 4 and 2
+    bytes, which it decodes inline.
     """
     if end - at < 9:
         return None
@@ -435,9 +437,7 @@ class Message:
     def encode(self, *, legacy_snapshot_field: bool = False) -> bytes:
         """Encode the message as etcd 3.6 does.
 
-        Args:
-            legacy_snapshot_field: always write field 9 (snapshot) and omit field 13 (vote), as 3.4
-                and 3.5 do.
+        With `legacy_snapshot_field`, as 3.4 and 3.5 do: always field 9 (snapshot), never 13 (vote).
         """
         head = _head(self.type, self.to, self.from_, self.term)
         parts = [head, varint(self.log_term), b"\x30", varint(self.index)]
@@ -509,7 +509,7 @@ def _quick_message(data: bytes, cache: EntryCache | None) -> Message | None:
     entries: list[Entry] = []
     if cache is not None and data.startswith(cache.encoded, first):
         entries, offset = cache.entries.copy(), first + len(cache.encoded)
-    while offset < len(data) and data[offset] == 0x3A:
+    while offset < len(data) and data[offset] == 0x3A:  # the tag of `entries`
         size, start = read_varint(data, offset + 1)
         offset = start + size
         if offset > len(data):
@@ -528,6 +528,7 @@ _APP: Final[int] = MessageType.APP
 _NO_SNAPSHOT: Final = delimited(b"\x4a", Snapshot().encode())
 _VARINT: Final = b"[\x80-\xff]{0,9}[\0-\x7f]"
 _HEAD: Final = re.compile(b"(\x08V\x10V\x18V V[(]V)0".replace(b"V", _VARINT))
+"""The fields from `type` to `log_term`, as the group, and the tag of `index`."""
 _TAIL: Final = re.compile(
     b"@%b(?:%b)?P\0X\0(?:b\x08(.{8}))?(?:h\0)?" % (_VARINT, re.escape(_NO_SNAPSHOT)), re.DOTALL
 )

@@ -121,32 +121,33 @@ def merge_in_steps(into: Any, data: bytes, step_bytes: int = STEP_BYTES) -> Iter
             nested = fields
             for _, _, tag in reversed(outer):
                 nested = delimited(tag, nested)
-            root.FromString(nested)
+            root.FromString(nested)  # raises if they are too deep
         into.MergeFromString(fields)
 
-    start = offset = groups = group_tags = 0
-    end, pause = len(data), step_bytes
+    # `data[start:offset]` is scanned, and not merged yet. A slice cannot end inside a group.
+    start = offset = open_groups = group_tags = 0
+    end, yield_at = len(data), step_bytes
     while offset < end or outer:
         if offset >= end:
             merge(data[start:end])
             start = offset = end
-            groups = 0
+            open_groups = 0
             into, end, _ = outer.pop()
             yield
             continue
-        if offset >= pause or (offset - start >= step_bytes and not groups):
-            if not groups:
+        if offset >= yield_at or (offset - start >= step_bytes and not open_groups):
+            if not open_groups:
                 merge(data[start:offset])
                 start = offset
-            pause = offset + step_bytes
+            yield_at = offset + step_bytes
             yield
-        if short := skip_short(data, offset, min(end, pause)):
-            offset = short.end()
+        if short_run := skip_short(data, offset, min(end, yield_at)):
+            offset = short_run.end()
             continue
         try:
             tag, after_tag = _varint(data, offset, end)
             if tag & 7 in {GROUP, END_GROUP}:
-                groups += 1 if tag & 7 == GROUP else -1
+                open_groups += 1 if tag & 7 == GROUP else -1
                 offset, group_tags = after_tag, group_tags + 1
                 if group_tags > 2 * GROUPS_MAX:
                     raise ProtobufDecodeError("proto: too many unknown groups")
@@ -155,7 +156,8 @@ def merge_in_steps(into: Any, data: bytes, step_bytes: int = STEP_BYTES) -> Iter
         except DecodeError:
             offset = end  # the library fails at this field too
             continue
-        if offset - after_tag <= step_bytes or tag & 7 != BYTES or groups:
+        # Only a submessage that is larger than a step has to be entered.
+        if offset - after_tag <= step_bytes or tag & 7 != BYTES or open_groups:
             continue
         field = into.DESCRIPTOR.fields_by_number.get(tag >> 3) if tag < 1 << 32 else None
         if field is not None and field.message_type is not None:

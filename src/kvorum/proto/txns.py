@@ -9,9 +9,7 @@ from kvorum.proto.rpc_pb2 import TxnRequest
 def txn_parts(request: TxnRequest, *, nested: bool = True) -> Iterator[tuple[str, Any]]:
     """Yield the compares and the operations of both branches, each with its field name.
 
-    Args:
-        request: the transaction.
-        nested: also yield the parts of nested transactions, after those of their parent.
+    With `nested`, the parts of nested transactions follow those of their parent.
     """
     txns = [request]
     for txn in txns:  # grows meanwhile
