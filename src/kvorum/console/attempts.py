@@ -53,16 +53,17 @@ class Attempts:
 
 
 async def _attempt(earlier: asyncio.Task[Outcome] | None, write: Write, find: Find) -> Outcome:
-    before = await earlier if earlier else None
-    if isinstance(before, dict):
-        return before
+    earlier_outcome = await earlier if earlier else None
+    if isinstance(earlier_outcome, dict):
+        return earlier_outcome
     try:
         return await write()
     except UnknownOutcomeError as error:
         unknown = error
     except KvorumError as error:
-        if not isinstance(before, UnknownOutcomeError):
+        if not isinstance(earlier_outcome, UnknownOutcomeError):
             return error
+        # The earlier attempt may have been applied, and may be why this one has failed.
         unknown = UnknownOutcomeError(error)
     with suppress(KvorumError):
         return await find() or unknown

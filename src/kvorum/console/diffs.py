@@ -54,7 +54,7 @@ def compare(values: list[Value | None]) -> Document:
 
 
 def _shortened(old: str, new: str) -> tuple[list[Run], bool]:
-    """Return a line's runs, cut around its changes if it is long, and whether one is incomplete."""
+    """Return a line's equal and changed runs, cut if it is long, and whether a change was cut."""
     runs = align(old, new)
     if max(len(old), len(new)) <= UNCUT_CHARS_MAX:
         return runs, False

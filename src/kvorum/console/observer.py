@@ -81,7 +81,7 @@ class Observer:
 
     async def fresh(self) -> Observation:
         """Return an observation that begins after this call, with the members' details."""
-        if not self.details:
+        if not self.details:  # a first poll starts the probes that supply them
             self._start_poll()
         if self._polling:
             await asyncio.wait([self._polling])
@@ -95,20 +95,21 @@ class Observer:
 
     @asynccontextmanager
     async def reach(self) -> AsyncIterator[tuple[Client, str]]:
-        """Yield the client; if no endpoint responds, one of the known members, and the reason.
+        """Yield the client and ""; if no endpoint responds, a client of the members, and why.
 
-        Their URLs may lead to a twin, so that client is not for showing or writing keys.
+        From here, the members' own URLs may lead to another cluster with the same IDs. So that
+        fallback client is not for showing or writing keys.
         """
         client = self._client
-        others = [url for url in self._member_urls if url not in client.endpoints]
+        fallback_urls = [url for url in self._member_urls if url not in client.endpoints]
         reasons = await _find_silence(client)
-        if reasons and others:
+        if reasons and fallback_urls:
             errors = (
                 f"the console's endpoint {url} does not respond: {reason}"
                 for url, reason in reasons.items()
             )
-            async with client.at(*others) as beyond:
-                yield beyond, "; ".join(sorted(errors))
+            async with client.at(*fallback_urls) as fallback:
+                yield fallback, "; ".join(sorted(errors))
             return
         if any(isinstance(reason, ConnectionRefusal) for reason in reasons.values()):
             # This raises now what a poll would raise after its timeout.
@@ -128,6 +129,7 @@ class Observer:
             self.last = Observation(error)
             return self.last
         reached = [member for member in view.members if member.status]
+        # Learn URLs only through the endpoints: the fallback may have reached another cluster.
         if not endpoints_error:
             self._member_urls = [member.endpoint for member in reached]
         if self._probing is None or self._probing.done():
@@ -157,7 +159,7 @@ async def _find_silence(client: Client) -> dict[str, str]:
     try:
         for completed in asyncio.as_completed(tasks):
             url, response = await completed
-            if not isinstance(response, str):
+            if not isinstance(response, str):  # a string is the reason of a failure
                 return {}
             reasons[url] = response
     finally:

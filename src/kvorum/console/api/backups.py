@@ -40,9 +40,10 @@ def _store_of(call: Call) -> tuple[str, Store]:
 
 
 async def catalog(call: Call) -> Documents:
-    """Report the store; with `coverage`, then again with that: the cluster may be slow.
+    """List the store's backups and lineages.
 
-    With `recent`, the segments of old backups are not listed.
+    With `recent`, the segments of old backups are not looked for: their `is_listed` is false. With
+    `coverage`, the report is sent again with that field, which has to wait for the cluster.
     """
     wants_coverage = call.flag("coverage")
     url, store = _store_of(call)
@@ -55,7 +56,7 @@ async def catalog(call: Call) -> Documents:
     for row, entry in zip(document["unusable"], found.unusable, strict=True):
         row["is_unreadable"] = entry.is_unreadable
     for row, lineage in zip(document["lineages"], lineages, strict=True):
-        # Below this revision, the segments of unlisted chains may close what looks like a gap.
+        # Below `listed_from`, segments that were not looked for may close what looks like a gap.
         ends = (later.revision for one, later in pairwise(lineage.backups) if not one.is_listed)
         listed_from = max(ends, default=0)
         row |= {
@@ -97,21 +98,22 @@ def _times(lineage: Lineage, count: int) -> list[tuple[int, str]]:
 
 
 async def _coverage(call: Call, lineages: list[Lineage]) -> Document:
+    """Report which lineage continues the cluster's history, and what it does not cover yet."""
     view = (await call.console.observer.recent()).require_view()
     require_shown(view.id)
     cluster = {"cluster_id": f"{view.id:x}"}
     serving = [one for one in view.voters if one.status and one.status.leader]
-    if view.alarms_error or not serving:
+    if view.alarms_error or not serving:  # listing the alarms takes a quorum
         return cluster | {"error": "the cluster has no quorum"}
     async with member_client(call.client, min(serving, key=lambda one: one.read_error)) as member:
         position = await read_position(member)
-        found = await find_coverage(lineages, position, partial(read_first_row, member))
+        coverage = await find_coverage(lineages, position, partial(read_first_row, member))
     return cluster | {
         "revision": position.revision,
-        "lineage": found.lineage and found.lineage.id,
-        "uncovered": found.uncovered,
-        "is_confirmed": found.is_confirmed,
-        "reason": found.reason,
+        "lineage": coverage.lineage and coverage.lineage.id,
+        "uncovered": coverage.uncovered,
+        "is_confirmed": coverage.is_confirmed,
+        "reason": coverage.reason,
     }
 
 

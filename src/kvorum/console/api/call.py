@@ -43,7 +43,7 @@ class Origin:
     oldest_revision: int
     """0 for a measurement without the history."""
     name: str = field(default_factory=partial(secrets.token_hex, 4))
-    """By which the page's links stay within the measurement."""
+    """The page's links pass it as `measurement`, to get the same figures even if they are old."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -58,7 +58,7 @@ class Console:
     allow_writes: bool
     store: Store | None
     commands: PrintedCommands
-    """For the console's own endpoints: a member's URL may lead to a twin."""
+    """For the console's own endpoints: a member's advertised URL may lead to another cluster."""
     observer: Observer
     measurements: Measurements = field(default_factory=Measurements)
     origins: WeakKeyDictionary[Measurement, Origin] = field(default_factory=WeakKeyDictionary)
@@ -126,7 +126,7 @@ class Call:
             yield lambda: task.result() if task.done() else None
         finally:
             if not task.cancel():
-                task.exception()
+                task.exception()  # marks a failure as seen, or asyncio would log it
 
 
 def _checked_number(name: str, value: object, least: int) -> int:

@@ -1,7 +1,7 @@
 """The writes of the Keys view.
 
-With `witness`, a write happens only in that history. With `attempt`, a repeat of it is told what
-has become of the first.
+With `witness` (a fingerprint of the data; see `console.witness`), a write happens only in that
+history. With `attempt`, a name for the write, a repeat is told what has become of the first.
 """
 
 from collections.abc import Awaitable, Callable, Sequence
@@ -30,7 +30,7 @@ from kvorum.proto.kv_pb2 import KeyValue
 async def witness(call: Call) -> Documents:
     """Return a new witness, if the history still includes the one given."""
     renewed = ""
-    with suppress(PermissionDeniedError):  # who may read no key can write none here
+    with suppress(PermissionDeniedError):  # a user who may read no key can write none here
         renewed = (await take_witness(call.console)).format()
     await _require_history(call)  # afterwards, so that it vouches for the new one
     yield {"witness": renewed}
@@ -54,6 +54,8 @@ async def _guarded(
     find: Callable[[Call], Awaitable[Document | None]],
     call: Call,
 ) -> Documents:
+    """Run `write` in the shown cluster. `find` returns its result if the keys show its effect."""
+
     async def write_here() -> Document:
         await _require_one_cluster(call)
         await _require_history(call)
