@@ -118,6 +118,7 @@ def client_services(
     methods = {
         path: (kind, api.access.guarded(path, method))
         for service in services
+        # The anonymous caller's method replaces the server's own, except on `UNGATED` paths.
         for api in (server, anonymous)
         for path, (kind, method) in service(api).items()
         if api is server or not path.startswith(UNGATED)

@@ -117,17 +117,20 @@ class AuditLog:
         return f'{line}"revision":{revision},' if revision else line
 
     def _line(self, line: str, method: str, request: Any, call: EndedCall, *, is_cut: bool) -> str:
-        """Complete a record, or return "" if it is filtered out. Runs on any thread."""
+        """Complete a record, or return "" if it is filtered out. Runs on any thread.
+
+        With `is_cut`, only a transaction's first parts are inspected, so no prefix filters it out.
+        """
         lists_writes = call.status not in _AUTH_ERRORS
         listed: list[str] = []
-        count, writes, is_watched = 0, False, is_cut or not self._prefixes
+        count, writes, has_prefix = 0, False, is_cut or not self._prefixes
         for touch in touched(request, INSPECTED_PARTS_MAX if is_cut else None):
             writes = writes or touch.is_write
-            is_watched = is_watched or any(map(touch.overlaps, self._prefixes))
+            has_prefix = has_prefix or any(map(touch.overlaps, self._prefixes))
             if count < TOUCHES_MAX or (lists_writes and touch.is_write):
                 listed.append(_shown(touch))
             count += 1
-        if (count and not is_watched) or (
+        if (count and not has_prefix) or (
             method == TXN and not writes and not self._takes_read(call)
         ):
             return ""
@@ -142,12 +145,12 @@ class AuditLog:
         return f'{line}"took_ms":{call.took_s * 1000:.3f}}}\n'
 
     def _takes_read(self, call: EndedCall) -> bool:
+        """Return whether to record a read: always if it was denied, otherwise by sampling."""
         is_denied = call.status in _AUTH_ERRORS or denial_code(call.error_text) is not None
         return is_denied or random.random() < self._reads
 
 
 def _nobody(_: Client) -> bytes:
-    """Return no user: the default for `user_of`."""
     return b""
 
 
@@ -166,4 +169,5 @@ def _revision(response: bytes | LongResponse | None) -> int:
     start = response.parts[0] if isinstance(response, LongResponse) else response
     if not start or start[0] != _HEADER_TAG:
         return 0
+    # A header has less than 128 bytes, so its length is the one byte after the tag.
     return ResponseHeader.FromString(start[2 : 2 + start[1]]).revision

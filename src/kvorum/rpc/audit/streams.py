@@ -73,6 +73,7 @@ class AuditedStream:
         """Audit each watch at its first response, because its stream may last for days."""
         end = 0
         while self._creations and end < len(frames):
+            # A gRPC frame is a flag byte, a four-byte length and the message.
             start = end + HEAD_BYTES
             end = start + int.from_bytes(frames[end + 1 : start])
             response = WatchResponse.FromString(frames[start:end])

@@ -48,7 +48,6 @@ _SHOWN: Final = {
 
 
 def debug_vars(request: HttpRequest, server: HealthSource, pauses: GcPauses) -> HttpResponse:
-    """Serve `/debug/vars`."""
     if request.method != "GET":
         return not_allowed("GET")
     parts = {

@@ -56,7 +56,6 @@ class Reservation:
             )
 
     def drop(self) -> None:
-        """Release all buffered bytes."""
         self._budget.held_bytes -= self._size
         self._size = 0
         self._exchange.hold(0)

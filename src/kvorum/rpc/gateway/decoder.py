@@ -132,6 +132,7 @@ class Decoder:
         raise BodyError(result) if isinstance(result, str) else StatusError(*result)
 
     def _start(self, arguments: tuple[Any, ...]) -> asyncio.Task[bytes | str | tuple[int, str]]:
+        """Send a body to the worker. It returns bytes, a `BodyError`'s text, or a code and text."""
         if self._worker is None or not self._worker.is_usable:
             self._worker = _Worker()
         worker, caller = self._worker, asyncio.current_task()

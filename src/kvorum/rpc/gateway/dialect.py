@@ -55,7 +55,6 @@ class Dialect:
         self.reads_protojson = version >= _V3_6
 
     def status(self, code: int) -> int:
-        """Map a gRPC status code to an HTTP status."""
         return self._statuses[Code(code)]
 
     def good(self, body: bytes) -> HttpResponse:

@@ -43,7 +43,6 @@ _BACKSLASH: Final = "\\\\"
 
 
 def to_json(message: Any) -> bytes:
-    """Encode a message as JSON."""
     parts: list[bytes] = []
     for name, is_list, is_message, key, write in _fields(message.DESCRIPTOR):
         if is_message and not is_list:
@@ -97,6 +96,7 @@ def json_chunks(kind: Any, parts: Iterable[bytes | memoryview]) -> Iterator[byte
         before = comma + key + (b"[" if is_list else b"")
         for run in field_runs:
             _, start, end = _field_at(run, 0)
+            # A run that is one large submessage is converted in chunks too.
             if is_message and STEP_BYTES < end == len(run):
                 yield before
                 yield from json_chunks(GetMessageClass(field.message_type), [run[start:]])
@@ -105,7 +105,7 @@ def json_chunks(kind: Any, parts: Iterable[bytes | memoryview]) -> Iterator[byte
             else:
                 continue
             before = comma = b","
-        if is_list and before == b",":
+        if is_list and before == b",":  # an item was written, and with it the opening bracket
             yield b"]"
     yield b"}"
 
@@ -138,7 +138,7 @@ class _PartReader:
             else:
                 yield list_end + (b"," if last_number else b"") + key + (b"[" if is_list else b"")
                 last_number, list_end = number, b"]" if is_list else b""
-            if end > len(self._rest):
+            if end > len(self._rest):  # a submessage that continues in the next parts
                 self._rest, size = self._rest[start:], size - end
                 yield from self.message(GetMessageClass(field.message_type), end - start)
             else:
@@ -186,6 +186,7 @@ def string_to_json(text: str) -> bytes:
 
 @cache
 def _fields(message: Descriptor) -> tuple[tuple[str, bool, bool, bytes, Writer], ...]:
+    """Return `(name, is_list, is_message, JSON key, writer)` for each field."""
     return tuple(
         (
             field.name,

@@ -112,6 +112,7 @@ def _fill(message: Any, value: Any, names_before_35: bool) -> None:
     if type(value) is not dict:
         raise _mismatch(value, _OBJECT)
     for name, json_name, field, reader in _fields(message.DESCRIPTOR, names_before_35):
+        # `value` itself marks an absent JSON name, because an explicit null also wins.
         field_value = value.get(json_name, value) if json_name != name else value
         if field_value is value:
             field_value = value.get(name)

@@ -91,7 +91,7 @@ def read_message(kind: Any, text: str) -> Any:
 
 def _fill(message: Any, value: Any, path: list[int]) -> None:
     """Set the fields of `message`. `path` tracks the member and item indexes of the position."""
-    if type(value) is not tuple:
+    if type(value) is not tuple:  # an object is parsed as a tuple of pairs
         raise _unexpected()
     fields = _fields(message.DESCRIPTOR)
     seen: set[str] = set()
@@ -237,6 +237,7 @@ def _read_bytes(value: Any) -> bytes:
     plain = value.translate(_WITHOUT_BREAKS)
     if "-" in plain or "_" in plain:
         plain = plain.translate(_FROM_URL)
+    # Like protojson, choose padded or raw base64 by the length including line breaks.
     if len(value) % 4 == 0:
         unpadded = plain[:-2] + plain[-2:].rstrip("=")
         if len(plain) % 4:

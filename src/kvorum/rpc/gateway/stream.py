@@ -37,7 +37,6 @@ class StreamRequest:
     """One call: a `Receiver` for the connection, a `Call` for the method."""
 
     __slots__ = (
-        "_broken",
         "_client",
         "_decoding_bytes",
         "_encoder",
@@ -47,6 +46,7 @@ class StreamRequest:
         "_gateway",
         "_half_closed",
         "_handler",
+        "_ignores_input",
         "_is_done",
         "_is_holding_back",
         "_is_send_paused",
@@ -83,15 +83,16 @@ class StreamRequest:
         """A large response that `_encoder` converts, and those that wait behind it."""
         self._encoder: asyncio.Task[None] | None = None
         self._is_holding_back = False
+        """We have told the exchange to stop reading from the client."""
         self._started = False
         self._is_send_paused = False
-        """Sending is paused until the client reads."""
+        """Sending is paused until the client reads, or until `_unsent` has been converted."""
         self._ended = False
         """The client has sent its last value."""
         self._half_closed = False
         """The handler has been notified of the end."""
-        self._broken = False
-        """Further input is ignored: a value was invalid, or the method takes only one."""
+        self._ignores_input = False
+        """A value was invalid, or the method takes only one."""
         self._is_done = False
         self.metadata = Metadata(())
         exchange.on_writable = self._writable
@@ -103,7 +104,7 @@ class StreamRequest:
             return
         self._ended = ended
         try:
-            if not self._broken:
+            if not self._ignores_input:
                 self._values.feed(chunk)
             self._read()
         except Exception as error:
@@ -115,7 +116,7 @@ class StreamRequest:
     def _read(self) -> None:
         """Pass the buffered values to the method."""
         until_s = monotonic_s() + STEP_S
-        while not (self._paused or self._is_send_paused or self._is_done or self._broken):
+        while not (self._paused or self._is_send_paused or self._is_done or self._ignores_input):
             body = self._next()
             if body is not None:
                 self._decode(body)
@@ -127,6 +128,7 @@ class StreamRequest:
         if self._is_done:
             return
         is_paused = self._paused is not None
+        # The client is held back during `_paused`, and then for as long as sending is paused.
         is_backlog = is_paused or (self._is_send_paused and self._is_holding_back)
         self._reservation.set(self._values.size + self._decoding_bytes, is_backlog=is_backlog)
         if is_backlog or self._is_holding_back:
@@ -167,6 +169,7 @@ class StreamRequest:
             task.add_done_callback(self._resume)
 
     def _give(self, get_message: Callable[[], bytes]) -> None:
+        """Pass a decoded value to the method. An invalid one ends a started call's input."""
         try:
             raw = get_message()
         except BodyError as error:
@@ -183,12 +186,12 @@ class StreamRequest:
         if not self._is_done:
             handler.message(request)
         if not self._route.client_streams:
-            self._broken = True  # the method takes only one request
+            self._ignores_input = True  # the method takes only one request
             self._values = ValueReader(0)
 
     def _break(self) -> None:
         """Treat the request body as ended."""
-        self._broken = self._ended = True
+        self._ignores_input = self._ended = True
         self._values = ValueReader(0)
 
     def _open(self) -> CallHandler:
@@ -239,7 +242,7 @@ class StreamRequest:
         if self._is_done:
             return True
         size = len(frames) - HEAD_BYTES
-        if frames[1:HEAD_BYTES] == size.to_bytes(4, "big"):
+        if frames[1:HEAD_BYTES] == size.to_bytes(4, "big"):  # exactly one message
             self._send(frames[HEAD_BYTES:])
         else:
             self._frames.feed(frames)

@@ -98,6 +98,7 @@ class UnaryRequest:
             self._fail(self._gateway.services.as_wire_error(error))
 
     def _call(self, raw: bytes, request: Any = None) -> None:
+        """Run the method and respond. `request` is given if `raw` has been parsed already."""
         self._body.drop()
         route, services = self._route, self._gateway.services
         metadata = Metadata(to_metadata(self._request.headers))

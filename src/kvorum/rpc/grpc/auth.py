@@ -86,13 +86,7 @@ class Callers[ApiT: GatedApi]:
         return self._port.caller(token_of(headers), self._name(headers, common_name)).user
 
     def unary(self, path: str, headers: Headers, common_name: bytes | None) -> UnaryMethod:
-        """Return the unary method at `path`, bound to the caller.
-
-        Args:
-            path: must exist.
-            headers: the request headers.
-            common_name: from the client's certificate; None without one.
-        """
+        """Return the unary method at `path`, which must exist, bound to the caller."""
         token = token_of(headers)
         name = self._name(headers, common_name)
         method = self._methods.get((path, token, name))
@@ -100,6 +94,7 @@ class Callers[ApiT: GatedApi]:
             return method
         api = self._api(token, name)
         method = api.access.guarded(path, self._unary(api, path))
+        # An unknown token is not cached. It may be of a login that is not applied here yet.
         if not self._port.caller(token, name).is_known:
             return partial(self._after_login, method) if self._port.is_to_come(token) else method
         if len(token or b"") <= CACHED_TOKEN_BYTES_MAX:
@@ -132,6 +127,7 @@ class Callers[ApiT: GatedApi]:
         return lambda call: GuardedStream(method, call, api.access, path, login)
 
     def _name(self, headers: Headers, common_name: bytes | None) -> bytes | None:
+        """Return the certificate's common name if it may authenticate the caller."""
         if common_name is None or not self.by_certificate:
             return None
         return None if any(name == GATEWAY_HEADER for name, _ in headers) else common_name

@@ -100,7 +100,6 @@ def check_encoding(encoding: bytes) -> None:
 
 
 def too_large(size: int, size_max: int) -> StatusError:
-    """Return the error for a message above the size limit."""
     return StatusError(
         Code.RESOURCE_EXHAUSTED, f"grpc: received message larger than max ({size} vs. {size_max})"
     )

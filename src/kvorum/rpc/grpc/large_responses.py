@@ -87,7 +87,7 @@ class _Sender:
             while stream.pending is None or stream.pending.size <= UNSENT_BYTES_MAX:
                 if (part := next(self._parts, None)) is None:
                     break
-                if not part:
+                if not part:  # an empty part: the next one must first be read from the store
                     self._awaits_turn = True
                     call_in_turn(self._take_turn, self._client)
                     return
@@ -104,7 +104,7 @@ class _Sender:
             # `resume` is called as the buffer drains. Until then the response stays in the budget.
             stream.is_paused = True
             return
-        self.cancelled()
+        self.cancelled()  # all is sent, so this only releases the response
         stream.end(ok_block(stream))
 
     def _take_turn(self) -> None:

@@ -34,8 +34,6 @@ class LearnerGuard:
         """Called when a request finds the member promoted, so that the guard can be removed."""
 
     def unary(self, method: UnaryMethod) -> UnaryMethod:
-        """Wrap a unary method in the learner check."""
-
         def call(request: Any, raw: bytes) -> Any:
             if not self._is_learner():
                 self.on_voter()
@@ -46,8 +44,6 @@ class LearnerGuard:
         return call
 
     def stream(self, path: str, method: StreamMethod) -> StreamMethod:
-        """Wrap the streaming method at `path` in the learner check."""
-
         def call(opened: Call) -> CallHandler:
             if not self._is_learner():
                 self.on_voter()

@@ -21,7 +21,8 @@ _STATUS_200: Final = b"\x88"
 
 # Headers and trailers of a successful response, by the content of the client's table: nothing, the
 # content type, or both (the status then has the lower index). Building a block can add an entry,
-# so blocks must be sent in the order in which they are built.
+# so blocks must be sent in the order in which they are built. 0xBE is HPACK's reference to the
+# newest entry of the table, and 0xBF to the one before.
 _START: Final = (
     _STATUS_200 + indexed_literal(*_CONTENT_TYPE),
     _STATUS_200 + b"\xbe",

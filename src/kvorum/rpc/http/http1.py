@@ -31,7 +31,7 @@ HEAD_BYTES_MAX: Final = 64 * 1024
 REQUEST_S_MAX: Final = 60.0
 IDLE_S_MAX: Final = 300.0
 WAITING_BYTES_MAX: Final = 256 * 1024
-"""Pipelined bytes that a client may send while a request is in flight."""
+"""Limit on pipelined bytes, and on the discarded body of a request that was answered early."""
 MAX_CHUNKS_PER_TURN: Final = 256
 """Chunks of a body parsed before yielding to the event loop. A chunk may be a single byte."""
 LINGER_S: Final = 1.0
@@ -90,7 +90,6 @@ class Http1Connection:
 
     @property
     def remote(self) -> str:
-        """The client's address."""
         return remote_address(self._transport)
 
     # For the listener.
@@ -229,6 +228,7 @@ class Http1Connection:
         self.flush()
         self._exchange = self._receiver = None
         machine = self._machine
+        # After an early response, the connection stays usable unless that announced a close.
         if machine.their_state is h11.SEND_BODY and machine.our_state is h11.DONE:
             self._waiting_bytes = 0
             self.expect_end(LINGER_S)  # the rest of the request may be in flight
@@ -339,7 +339,7 @@ class Http1Connection:
         self._is_chunked = bool(request.header(b"transfer-encoding"))  # h11 allows no other
         exchange = self._exchange = Http1Exchange(self, is_head=request.method == "HEAD")
         receiver = self._router.open(request, exchange)
-        if self._exchange is exchange:
+        if self._exchange is exchange:  # otherwise the router has responded already
             self._receiver = receiver
             if self._machine.they_are_waiting_for_100_continue:
                 self._write(h11.InformationalResponse(status_code=100, headers=[]))

@@ -113,7 +113,6 @@ class WebSocket:
     # For the connection.
 
     def open(self, router: Router, request: HttpRequest) -> None:
-        """Start the inner request."""
         receiver = router.open(inner_request(request), self)
         if isinstance(receiver, FixedReceiver):
             receiver.data(b"", True)  # it waits for the end of the body, which would come too late

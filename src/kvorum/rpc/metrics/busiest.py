@@ -21,7 +21,7 @@ NAMES_MAX: Final = 20_000
 
 
 class Counts(dict[bytes, list[int]]):
-    """Reads, writes and bytes by name."""
+    """`[reads, writes, bytes]` by name. A sampled call counts `weight` times."""
 
     def add(self, name: bytes, weight: int, size_bytes: int, *, is_write: bool) -> None:
         counts = self.get(name)

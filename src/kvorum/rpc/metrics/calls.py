@@ -122,7 +122,6 @@ class Client(NamedTuple):
     """The client of a call: its address and credentials."""
 
     remote: str = ""
-    """The client's address."""
     headers: Headers = ()
     common_name: bytes = b""
     """From the client's certificate."""

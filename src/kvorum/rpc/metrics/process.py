@@ -129,6 +129,7 @@ def _status() -> dict[str, int]:
 def start_unix_s() -> float:
     """Return the process's start time or, without `/proc`, the time of Kvorum's import."""
     try:
+        # Field 22, `starttime`; the list begins with field 3, after the name. Source: proc(5).
         ticks = int((_PROC / "stat").read_text().rpartition(")")[2].split()[19])
         booted = next(
             int(line.split()[1])

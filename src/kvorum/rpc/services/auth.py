@@ -43,8 +43,6 @@ _CHANGES = {
 
 
 def methods(server: AuthServer) -> UnaryMethods:
-    """Return the service's methods by path."""
-
     async def status(_: AuthStatusRequest, __: bytes) -> bytes:
         auth = await server.read_auth()
         response = AuthStatusResponse(enabled=auth.enabled, authRevision=auth.revision)

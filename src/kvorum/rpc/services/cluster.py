@@ -24,8 +24,6 @@ from kvorum.server.interfaces.clients import ClusterServer
 
 
 def methods(server: ClusterServer) -> UnaryMethods:
-    """Return the service's methods by path."""
-
     def respond(kind: Any, **more: Any) -> bytes:
         members = [Member(**member) for member in server.members()]
         body: bytes = kind(members=members, **more).SerializeToString()

@@ -25,7 +25,6 @@ UNSENT_BYTES_MAX: Final = 64 * 1024
 
 
 def methods(server: ConcurrencyClient, sessions: Sessions) -> UnaryMethods:
-    """Return the service's unary methods by path."""
     elections = Elections(server, sessions)
     return {
         "/v3electionpb.Election/Campaign": (
@@ -56,7 +55,6 @@ def _observe(server: ConcurrencyClient, call: Call, log: Logger) -> CallHandler:
 
 
 def streams(server: ConcurrencyClient, log: Logger) -> StreamMethods:
-    """Return the service's streaming methods by path."""
     return {
         "/v3electionpb.Election/Observe": (
             LeaderRequest,

@@ -66,8 +66,6 @@ class Watching:
 
 
 def methods(server: ServingStatusSource) -> UnaryMethods:
-    """Return the service's methods by path."""
-
     def check(request: HealthCheckRequest, _: bytes) -> bytes:
         if request.service != SERVICE:
             raise StatusError(Code.NOT_FOUND, "unknown service")
@@ -84,5 +82,4 @@ def methods(server: ServingStatusSource) -> UnaryMethods:
 
 
 def streams(server: ServingStatusSource) -> StreamMethods:
-    """Return the service's streaming methods by path."""
     return {"/grpc.health.v1.Health/Watch": (HealthCheckRequest, lambda c: Watching(server, c))}

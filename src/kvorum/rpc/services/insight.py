@@ -15,8 +15,6 @@ LIMIT_MAX: Final = 1_000
 
 
 def methods(metrics: CallMetrics) -> UnaryMethods:
-    """Return the service's methods by path."""
-
     def busiest(request: BusiestRequest, _: bytes) -> Awaitable[bytes]:
         if not (0 < request.milliseconds <= MILLISECONDS_MAX and 0 < request.limit <= LIMIT_MAX):
             raise StatusError(

@@ -19,7 +19,6 @@ RANGE_STREAM_SINCE: Final = Version(3, 7)
 
 
 def streams(server: KvServer, log: Logger, version: Version) -> StreamMethods:
-    """Return the service's streaming methods by path."""
     if version < RANGE_STREAM_SINCE:
         return {}
     return {
@@ -31,7 +30,6 @@ def streams(server: KvServer, log: Logger, version: Version) -> StreamMethods:
 
 
 def methods(server: KvServer) -> UnaryMethods:
-    """Return the service's methods by path."""
     return {
         "/etcdserverpb.KV/Range": (RangeRequest, server.range),
         "/etcdserverpb.KV/Put": (PutRequest, server.put),

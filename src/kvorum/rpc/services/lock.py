@@ -9,7 +9,6 @@ from kvorum.server.concurrency.session import Sessions
 
 
 def methods(server: ConcurrencyClient, sessions: Sessions) -> UnaryMethods:
-    """Return the service's methods by path."""
     mutexes = Mutexes(server, sessions)
     return {
         "/v3lockpb.Lock/Lock": (LockRequest, with_unknown_code(mutexes.lock)),

@@ -33,8 +33,6 @@ class MaintenanceBackend(StatusSource, LeadershipServer, MaintenanceServer, Prot
 
 
 def methods(server: MaintenanceBackend) -> UnaryMethods:
-    """Return the service's methods by path."""
-
     def status(_: StatusRequest, __: bytes) -> bytes:
         return server.header() + StatusResponse(**server.status()).SerializeToString()
 
@@ -76,7 +74,6 @@ def methods(server: MaintenanceBackend) -> UnaryMethods:
 
 
 def streams(server: SnapshotServer, log: Logger) -> StreamMethods:
-    """Return the service's streaming methods by path."""
     return {
         "/etcdserverpb.Maintenance/Snapshot": (
             SnapshotRequest,

@@ -20,8 +20,6 @@ _RANGE_RESPONSE_TAG: Final = b"\x0a"
 
 
 def stream_range(server: KvServer, call: Call, log: Logger) -> CallHandler:
-    """Serve one RangeStream call."""
-
     async def handler(request: RangeRequest, to: ServerStreamingCall) -> None:
         async for chunk in server.range_stream(request):
             await to.send(_frame(chunk), UNSENT_BYTES_MAX)

@@ -26,8 +26,6 @@ _VERSION_TAG: Final = b"\x22"
 
 
 def stream_snapshot(server: SnapshotServer, call: Call, log: Logger) -> CallHandler:
-    """Serve one Snapshot call."""
-
     async def handler(_: SnapshotRequest, to: ServerStreamingCall) -> None:
         try:
             await _send_all(server, to, log)

@@ -47,5 +47,4 @@ class Watching:
 
 
 def streams(server: WatchServer, batcher: Batcher) -> StreamMethods:
-    """Return the service's methods by path."""
     return {"/etcdserverpb.Watch/Watch": (WatchRequest, lambda c: Watching(server, c, batcher))}

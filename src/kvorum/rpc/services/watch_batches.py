@@ -49,7 +49,7 @@ class Batcher:
 
     def _send(self, call: Call, frame: bytes) -> bool:
         batch = self._batches.get(call)
-        if batch is None:
+        if batch is None:  # after a quiet interval: send this one now, and batch the next
             self._open(call)
         elif len(batch) + len(frame) <= BATCH_BYTES_MAX:
             batch += frame
