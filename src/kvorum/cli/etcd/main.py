@@ -120,7 +120,6 @@ def _go_name(number: signal.Signals) -> str:
 
 
 def main(argv: Sequence[str] | None = None) -> None:
-    """Run the server."""
     if not __debug__:
         raise SystemExit("etcd: refusing to run under python -O: assertions protect data integrity")
     die_of_interrupts()

@@ -28,10 +28,7 @@ def prepare(
 ) -> tuple[Config, Log]:
     """Load the configuration and open the log, or exit as etcd would.
 
-    Args:
-        program: The program name, for the log.
-        argv: The arguments after it.
-        environ: The environment; see `flags.load`.
+    `argv` is without `program`, which is only logged. `flags.load` may change `environ`.
 
     Raises:
         SystemExit: 0 after help or version, 2 for a flag syntax error, 1 for any other error. The

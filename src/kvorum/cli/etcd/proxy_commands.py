@@ -39,7 +39,6 @@ def run(line: Sequence[str]) -> int:
 
 
 def main() -> None:
-    """Run the process's command line."""
     unblock_stderr()
     Log(early_logger()).route_libraries()
     with collecting_garbage():

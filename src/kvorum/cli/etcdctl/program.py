@@ -10,7 +10,6 @@ from kvorum.cli.shared.stdio import write_error
 
 
 def main() -> None:
-    """Run the process's command line."""
     run_main(run)
 
 

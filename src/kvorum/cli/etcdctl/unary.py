@@ -126,13 +126,14 @@ class _Connections:
         connection = self._connect(self._any_endpoint if call.endpoint is None else call.endpoint)
         if connection is None:
             return None
+        # If another endpoint could serve the call, give up early on a silent or leaderless one.
         has_others = call.endpoint is None and len(settings.endpoints) > 1
         patience_s = READ_ATTEMPT_S if has_others and rpc.is_read else None
         needs_leader = not rpc.is_read or (rpc is RANGE and not call.fields.get("serializable"))
-        asks = (("hasleader", "true"),) if has_others and needs_leader else ()
+        metadata = (("hasleader", "true"),) if has_others and needs_leader else ()
         started_s = monotonic()
         try:
-            response = connection.call(rpc.path, request, asks, timeout_s, patience_s)
+            response = connection.call(rpc.path, request, metadata, timeout_s, patience_s)
             return rpc.decode(response, settings.write_out)
         except (WireError, SilenceError) as error:
             call.failure, call.spent_s = (connection.endpoint, error), monotonic() - started_s

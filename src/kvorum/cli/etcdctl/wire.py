@@ -143,6 +143,7 @@ class _Message:
         at = 0
         value: int | bytes
         while at < len(data):
+            # A tag is `field << 3 | wire type`. A varint follows: type 0's value, or 2's length.
             tag, at = _read_varint(data, at)
             number, at = _read_varint(data, at)
             value = number

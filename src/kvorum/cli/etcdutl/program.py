@@ -8,7 +8,6 @@ from kvorum.cli.shared.program import run_main, run_program
 
 
 def main() -> None:
-    """Run the process's command line."""
     if sys.platform != "linux":
         sys.exit(f"Error: etcdutl needs Linux, and cannot run on {sys.platform}")
     run_main(run)

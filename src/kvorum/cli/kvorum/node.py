@@ -26,19 +26,21 @@ class LocalNode:
     def __init__(self, call: Context, manifest: str = "") -> None:
         self._call, self.manifest = call, Path(manifest or static_pod.MANIFEST)
         self._pod = static_pod.StaticPod.read(self.manifest)
-        self._is_told = any(
+        self._has_connection_flag = any(
             name in call.flag_set.changed or os.environ.get(variable_of(name))
             for name in CONNECTION_FLAGS
             if not name.endswith("-timeout")
         )
-        self._found = self._pod.connection() if self._pod and not self._is_told else {}
+        self._pod_flags = (
+            self._pod.connection() if self._pod and not self._has_connection_flag else {}
+        )
 
     def run(self, work: Work) -> None:
         """Like `run_operation`."""
         commands: PrintedCommands | None = None
 
         def complete(text: str) -> str:
-            return commands.complete(text) if commands and self._found else text
+            return commands.complete(text) if commands and self._pod_flags else text
 
         async def on_node(operation: Operation) -> None:
             nonlocal commands
@@ -49,14 +51,14 @@ class LocalNode:
             except ConnectDeadlineError:
                 for finding in (*check_copies(self.manifest), *check_image_and_data(self._pod)):
                     operation.report_progress(f"{finding.text}. {finding.remediation}")
-                if not self._is_told and (problem := _read_problem(self.manifest)):
+                if not self._has_connection_flag and (problem := _read_problem(self.manifest)):
                     operation.report_progress(problem)
                 raise
 
-        for name, value in self._found.items():
+        for name, value in self._pod_flags.items():
             self._call.flag_set.set(name, value)
-        if self._found:
-            flags = shlex.join(f"--{name}={value}" for name, value in self._found.items())
+        if self._pod_flags:
+            flags = shlex.join(f"--{name}={value}" for name, value in self._pod_flags.items())
             report_progress(f"found the cluster in {self.manifest}: {flags}")
         try:
             run_operation(self._call, on_node)
@@ -70,7 +72,7 @@ class LocalNode:
         not in PATH. Only `doctor` and --local read the manifest themselves. If other commands did,
         a forgotten --endpoints would point them at the data of Kubernetes.
         """
-        programs = ("kvorum", "etcdctl", "etcdutl") if self._found else ()
+        programs = ("kvorum", "etcdctl", "etcdutl") if self._pod_flags else ()
         own = (Path(sysconfig.get_path("scripts"), name) for name in programs if not which(name))
         paths = {path.name: str(path) for path in own if path.exists()}
         return replace(operation.commands(), paths=paths)

@@ -7,7 +7,6 @@ from kvorum.cli.shared.program import run_main, run_program
 
 
 def main() -> None:
-    """Run the command in `sys.argv` and exit."""
     run_main(run)
 
 

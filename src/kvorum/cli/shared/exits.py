@@ -28,5 +28,4 @@ class CommandError(Exception):
 
 
 def bad_args(text: str) -> CommandError:
-    """Return the error for invalid arguments."""
     return CommandError(Exit.BAD_ARGS, text)

@@ -78,7 +78,6 @@ def _columns(cell: str) -> int:
 
 
 def wrap(text: str) -> list[str]:
-    """Break a cell into lines."""
     lines: list[str] = []
     for line in text.split("\n"):
         lines += _wrap_words(line.split()) if width(line) > WRAP_COLUMNS else [line]

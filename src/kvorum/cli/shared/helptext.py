@@ -41,14 +41,12 @@ def help_of(root: Group, found: ResolvedCommand) -> str:
 
 
 def usage_of(command: Command | Group, name: str) -> str:
-    """Return a command's usage line."""
     words = command.word if isinstance(command, Group) else command.usage
     beginning = f"Usage: {name} "
     return _wrapped(f"[flags] {words}", beginning, " " * len(beginning)) + "\n"
 
 
 def global_options(root: Group) -> str:
-    """Return the section on the global flags."""
     return _section("Global options", _rows(root.flags)) if root.flags else ""
 
 

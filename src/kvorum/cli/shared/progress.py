@@ -39,7 +39,6 @@ class ProgressBar:
         self.clear()
 
     def report(self, done_bytes: int, total_bytes: int) -> None:
-        """Update the bar."""
         if self._is_wanted and monotonic() >= self._due_s:
             self._due_s = monotonic() + REDRAW_S
             bar = "#" * (BAR_COLUMNS * done_bytes // max(total_bytes, done_bytes, 1))

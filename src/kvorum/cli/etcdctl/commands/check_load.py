@@ -103,7 +103,6 @@ class Bar:
         self._draw("")
 
     def add(self) -> None:
-        """Advance the bar by one."""
         self.done += 1
         self.refresh()
 

@@ -72,17 +72,17 @@ def make_mirror(call: Context) -> None:
         raise bad_args(
             "`--dest-prefix` and `--no-dest-prefix` cannot be set at the same time, choose one"
         )
-    keeps = not their_prefix and not call.get_bool("no-dest-prefix")
+    keeps_prefix = not their_prefix and not call.get_bool("no-dest-prefix")
     settings = load_settings(call, own_flags=_DESTINATION_FLAGS)
-    theirs = resolve_password(_destination(call, settings), "Destination Password: ")
+    dest_settings = resolve_password(_destination(call, settings), "Destination Password: ")
 
     async def body(session: Session) -> None:
-        async with make_client(theirs, theirs.endpoints) as destination:
+        async with make_client(dest_settings, dest_settings.endpoints) as destination:
             await log_in(destination)
             copying = _Copying(
                 destination,
                 prefix,
-                prefix if keeps else their_prefix,
+                prefix if keeps_prefix else their_prefix,
                 call.get_int("max-txn-ops"),
             )
             reporter = asyncio.ensure_future(copying.report_progress())

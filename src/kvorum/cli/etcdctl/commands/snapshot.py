@@ -91,6 +91,7 @@ async def _save(session: Session, file: SnapshotFile, timeout_s: float | None) -
 def _log(
     line_number: int, message: str, *, level: str = "info", logger: str = "", **fields: str
 ) -> None:
+    """Write a log line of stock etcdctl. `line_number` is that of its `caller` in stock's Go."""
     place = "v3/maintenance.go" if logger else "snapshot/v3_snapshot.go"
     line = LogLine(level, Stamp.SECONDS, logger=logger, caller=f"{place}:{line_number}")
     line.add("msg", message)

@@ -42,7 +42,7 @@ class SnapshotFile:
             reason = _reason("open", self.part_name, error)
             raise _failed(f"could not open {self.part_name} ({reason})") from error
         self._open = True
-        self._there = True
+        self._has_part_file = True
 
     def write(self, chunk: bytes) -> None:
         """Append a chunk.
@@ -75,7 +75,7 @@ class SnapshotFile:
             self._close()
             step = "rename"
             os.replace(self.part_name, self.name)
-            self._there = False
+            self._has_part_file = False
             step = "fsync"
             fsync_directory(Path(self.name).parent)
         except OSError as error:
@@ -106,7 +106,7 @@ class SnapshotFile:
 
     def __exit__(self, *_: object) -> None:
         self._close()
-        if self._there:
+        if self._has_part_file:
             with contextlib.suppress(OSError):
                 os.unlink(self.part_name)
 

@@ -63,7 +63,7 @@ class WatchShell:
     def _poll_tasks(self) -> None:
         for task in [task for task in self._tasks if task.done()]:
             self._tasks.remove(task)
-            task.result()
+            task.result()  # raises if the watch's command has failed
 
     def _do(self, line: bytes | None) -> None:
         if line is None:

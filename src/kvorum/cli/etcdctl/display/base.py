@@ -107,14 +107,7 @@ class Display:
     def member_add(
         self, name: str, peer_urls: str, response: MemberAddResponse, *, as_learner: bool = False
     ) -> None:
-        """Print the result of `member add`.
-
-        Args:
-            name: The new member's name.
-            peer_urls: The comma-separated URLs as given.
-            response: The server's response.
-            as_learner: Mention that the member is a learner.
-        """
+        """`peer_urls` are comma-separated, as given. `as_learner` mentions that it is a learner."""
         self._unsupported()
 
     def member_remove(self, member_id: int, response: MemberRemoveResponse) -> None:

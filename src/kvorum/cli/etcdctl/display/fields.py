@@ -203,24 +203,24 @@ def _kv(prefix: str, kv: KeyValue) -> Lines:
 
 def _status(status: EndpointStatus) -> Lines:
     response = status.response
-    new = is_since(V3_6, response.version)
+    is_36 = is_since(V3_6, response.version)
     lines = [f'"Version" : {quote(response.version)}']
-    if new:
+    if is_36:
         lines.append(f'"StorageVersion" : {quote(response.storageVersion)}')
     lines.append(f'"DBSize" : {response.dbSize}')
-    if new:
+    if is_36:
         lines.append(f'"DBSizeInUse" : {response.dbSizeInUse}')
         lines.append(f'"DBSizeQuota" : {response.dbSizeQuota}')
     lines += [
         f'"Leader" : {response.leader}',
         f'"IsLearner" : {truth(response.isLearner)}',
         f'"RaftIndex" : {response.raftIndex}',
-        *([] if new else [f'"RaftTerm" : {response.raftTerm}']),
+        *([] if is_36 else [f'"RaftTerm" : {response.raftTerm}']),
         f'"RaftAppliedIndex" : {response.raftAppliedIndex}',
         f'"Errors" : [{" ".join(response.errors)}]',
         f'"Endpoint" : {quote(status.endpoint)}',
     ]
-    if new:
+    if is_36:
         lines.append(f'"DowngradeTargetVersion" : {quote(response.downgradeInfo.targetVersion)}')
         lines.append(f'"DowngradeEnabled" : {truth(response.downgradeInfo.enabled)}')
     return lines

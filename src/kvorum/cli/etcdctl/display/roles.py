@@ -12,7 +12,6 @@ _KINDS = (
 
 
 def role_text(name: str, response: AuthRoleGetResponse) -> bytes:
-    """Format a role and its permissions."""
     parts = [b"Role " + to_bytes(name) + b"\n"]
     for heading, kinds in _KINDS:
         parts.append(heading)
@@ -29,7 +28,6 @@ def _line(permission: Permission) -> bytes:
 
 
 def range_text(key: bytes, range_end: bytes) -> bytes:
-    """Format a key or a key range."""
     if not range_end:
         return key
     if range_end == EVERYTHING_AFTER:

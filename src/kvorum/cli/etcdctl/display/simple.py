@@ -213,5 +213,4 @@ def _in_hex(value: bytes) -> bytes:
 
 
 def _write_rows(rows: Sequence[Sequence[str]]) -> None:
-    """Print one line for each row."""
     write_text("".join(", ".join(row) + "\n" for row in rows))

@@ -54,7 +54,6 @@ def _status_result(found: SnapshotStatus) -> Result:
 
 
 def restore_flags(*, data_dir_required: bool) -> Callable[[Callable[..., Any]], Callable[..., Any]]:
-    """Return a decorator that adds the flags of `snapshot restore`."""
     flags = (
         flag(
             "bump-revision",
@@ -132,7 +131,6 @@ def restore(call: Context) -> None:
 
 
 def run_restore(call: Context) -> None:
-    """Restore a snapshot to a new data directory."""
     if len(call.args) != 1:
         raise bad_args("snapshot restore requires exactly one argument")
     name, wal_dir = call.get_str("name"), call.get_str("wal-dir")

@@ -145,7 +145,7 @@ async def _recover(operation: Operation) -> None:
     best = survivors[0]
     copy_dir = Path(call.get_str("copy-dir") or best.data_dir.parent)
     bump = call.get_int(BUMP) if BUMP in call.flag_set.changed else None
-    if bump:  # before anything changes; each Raft entry can add a revision
+    if bump:  # raise for an overflow before any change; each Raft entry can add a revision
         add_bump(read_revision(best.database) + best.last_index, bump)
     await check_recovery(survivors, copy_dir, checks)
     if operation.dry_run:

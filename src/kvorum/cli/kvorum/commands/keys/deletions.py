@@ -62,20 +62,21 @@ async def _deletions(operation: Operation) -> None:
     await learn_roots(client, [keys[0] + b"/"])
     busy = tuple(root + resource for root in known_roots.get() for resource in BUSY)
 
-    def is_listed(key: bytes) -> bool:
+    def is_shown(key: bytes) -> bool:
         return (
             selection.has(key) if selection else not key.startswith(busy) and is_in_range(key, keys)
         )
 
     async with (
-        open_history(operation, keys, is_listed) as history,
+        open_history(operation, keys, is_shown) as history,
         explaining_revisions(history, keys, 0, 0),
     ):
         since, deleted, gaps = await search_limit(operation, history, SEARCH_MS), [], []
         async for one in history.deletions(keys, since, await history.newest(keys)):
             if isinstance(one, Gap):
                 gaps.append(one)
-            elif is_listed(one[0]) and not (gaps and gaps[-1].low + 1 == one[1]):
+            # The keys that a gap has lost follow it, with its first revision as a mere guess.
+            elif is_shown(one[0]) and not (gaps and gaps[-1].low + 1 == one[1]):
                 deleted.append(one)
         bursts = await group_deletions(history, await describe_deletions(history, deleted))
         lines = [await _describe(history, burst) for burst in bursts]
@@ -86,6 +87,7 @@ async def _deletions(operation: Operation) -> None:
             else f"the history begins at revision {gap.high}"
         )
         operation.report_progress(f"note: {text}" + f"; {USE_STORE}" * (not history.archive))
+    # Only a store has times, so without one there is no first column.
     names = ("began", "revisions", "where", "deleted")[not history.archive :]
     rows = [
         [name.upper() for name in names],

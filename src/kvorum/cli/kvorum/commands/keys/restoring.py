@@ -51,7 +51,7 @@ restore_checks_flag = skip_check_flag(CHECKSUM_CHECK, ENCRYPTION_CHECK, OBJECTS_
 
 
 async def needed_keys(operation: Operation, selection: Selection) -> Callable[[bytes], bool]:
-    """Return what a restore may need of a store: under an API server's prefix, most of that."""
+    """Return which keys to read from a store. Under an API server's prefix, most may be needed."""
     await operation.require_one_cluster()
     await learn_roots(operation.client, [selection.key + b"/"])
     root = next(filter((selection.key + b"/").startswith, known_roots.get()), None)
@@ -66,9 +66,10 @@ class Restorer:
         self._overwrites, self._without_lease = overwrites, operation.call.get_bool("without-lease")
         self._writer = Writer(self._client, operation.dry_run, self._without_lease)
         self.adjusts = OBJECTS_CHECK not in operation.checks.skipped
+        """Whether objects are adjusted and checked for Kubernetes, or written as they were."""
         self.report, self.needs_restart = BatchReport(operation), False
         self.changes: Sequence[Difference] = ()
-        """Of the objects."""
+        """The changes of Kubernetes objects, which `prepare` leaves for `write_objects`."""
 
     async def find_objects(self, found: SealedKeys) -> dict[bytes, KeyValue]:
         for kv in found:
@@ -76,12 +77,13 @@ class Restorer:
         return {kv.key: kv for kv in found if is_object(kv)}
 
     async def named(self, prefix: bytes, keys: Iterable[bytes]) -> set[bytes]:
-        """Return the objects that a prefix names: `web` does not mean `web-api`."""
+        """Return the object keys that a prefix names in whole parts: `web` is not `web-api`."""
         others = set(keys)
         stem = prefix.removesuffix(b"/") + b"/" if prefix else b""
         own = {key for key in others if key == prefix or key.startswith(stem)}
         if others := others - own:
             text = f"the prefix ends inside the name of {format_key(min(others))}"
+            # Refuse a prefix that names nothing whole, neither among `keys` nor in the cluster.
             ranges = (prefix, b""), prefix_range(stem)
             if not (own or any([(await self._client.kv.get(*r, limit=1)).kvs for r in ranges])):
                 raise RefusedError(text, "name an object, or end the prefix with a slash")
@@ -112,6 +114,7 @@ class Restorer:
                 text = f"to create {format_key(change.key)} with new addresses, pass this to"
                 notes.append(f"{text} `kubectl apply`:\n{manifest}")
         values = (change.after for change in changes if change.after)
+        # Refuse values that the API server may be unable to decrypt.
         await require_witnesses(self._history, values, point, self._operation.checks)
         self.changes, self.needs_restart = changes, has_owners(changes)
         for batch in skips:
@@ -139,7 +142,7 @@ class Restorer:
             )
 
     async def write_atomically(self, plan: Plan, *, guard_range: bool) -> None:
-        """Write the plain keys of a plan in one transaction."""
+        """Write the keys of a plan that are no Kubernetes objects, in one transaction."""
         for change in plan.skipped:
             self.report.add(Batch([change], skip=Skip.EXPIRED))
         if not plan.changes:
@@ -153,7 +156,7 @@ class Restorer:
         if not self._operation.dry_run:
             try:
                 revision = await apply_plan(self._client, plan, guard_range=guard_range)
-            except PermissionDeniedError:
+            except PermissionDeniedError:  # a put with a lease needs the right to all of its keys
                 changes = await detach_denied_leases(
                     self._client, plan.changes, without_lease=self._without_lease
                 )
@@ -184,6 +187,7 @@ class Restorer:
         except BaseException:
             self._report_rest("some objects")
             raise
+        # A rollback deletes no object, so it cannot undo a run that has created one.
         if written and all(change.before and change.after for change in self.changes):
             self.report.add_undo(self.changes, min(written.values()), max(written.values()))
         if written and self.adjusts:

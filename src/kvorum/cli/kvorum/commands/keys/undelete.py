@@ -121,7 +121,7 @@ async def _undelete(operation: Operation) -> None:
             planned = plan_undelete(client, undo.values, without_lease=without_lease)
             await restorer.prepare(planned, undo.point)
             plain = (kv for kv in found if kv.key not in objects)
-            # A search also finds each lock that was ever released and taken again.
+            # Report re-created keys only at a chosen point: a search finds every re-taken lock.
             names_newer = bool(selection.point or selection.revisions or history.named_revision)
             await restorer.write_keys(
                 plan_undelete(client, plain, without_lease=without_lease, names_newer=names_newer)
@@ -179,17 +179,21 @@ async def _require_not_terminating(operation: Operation, selection: Selection) -
 async def _select(
     operation: Operation, history: History, selection: Selection, found: SealedKeys
 ) -> tuple[dict[bytes, int], int]:
-    """Call `find_deleted`, with the limit of the search if there is one."""
+    """Add the deleted keys' last values to `found`, searching as far back as the flags allow.
+
+    Return the revision that has deleted each key, and the one at which the history has ended too
+    early for the search, or 0.
+    """
     archive, since, is_cut = history.archive, 0, False
     if selection.point or selection.revisions:
-        pass
+        pass  # nothing is searched for
     elif not selection.is_prefix:
         selection = replace(selection, since=await search_limit(operation, history))
         if not selection.namespace and (live := (await history.client.kv.get(selection.key)).kvs):
             with suppress(RefusedError):  # an interrupted run may have restored only the owner
                 if is_object(live[0]):
                     return await find_deleted(history, selection, found)
-            return {}, 0
+            return {}, 0  # the key exists
         since = selection.since
     elif archive and is_given(operation.call, "since"):
         time_ms, first = since_ms(operation.call), archive.first_backup
@@ -199,7 +203,7 @@ async def _select(
         operation.report_progress(f"searching back to {format_time(time_ms)}, revision {since}")
     elif archive and archive.is_foreign and not archive.is_file:
         since = archive.newest
-    elif archive and not archive.is_file:  # which, like the cluster, ends at one compaction
+    elif archive and not archive.is_file:  # a file, like the cluster, ends at one compaction
         raise ConfigError(
             "with --store, --prefix needs --since, --revision, --to-time or --to-revision:"
             " otherwise it would restore every key that was ever deleted on purpose"
@@ -209,7 +213,11 @@ async def _select(
 
 
 def _decide_doubts(operation: Operation, history: History, selection: Selection, undo: Undo) -> str:
-    """Refuse, unless the user has chosen revisions, a point or a file. Then return a note."""
+    """Handle `undo.doubts`: missing objects that the same incident may have deleted.
+
+    Refuse, unless the user has chosen revisions, a point or a snapshot file. In that case, add them
+    to `undo.left_out`, and return a note on how to restore them, or "".
+    """
     chosen, doubted = ([one.revision for one in some] for some in (undo.selected, undo.doubts))
     both, alone = (
         same_command(operation, "undelete", f"--revision={format_revisions(revisions)}")

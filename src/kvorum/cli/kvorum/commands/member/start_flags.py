@@ -31,13 +31,9 @@ _AS_IN_STOCK: Final = (
 
 
 def check_start_flags(name: str, args: Sequence[str], version: Version, checks: Checks) -> None:
-    """Parse the arguments of the member `name` as it will.
+    """Parse the arguments of the new member `name` as it will.
 
-    Args:
-        name: the new member.
-        args: its arguments. Without `--emulated-version`, they are for stock etcd.
-        version: that of stock etcd.
-        checks: those of this run.
+    Without `--emulated-version`, they are for stock etcd of `version`.
 
     Raises:
         RefusedError: it would not start.
