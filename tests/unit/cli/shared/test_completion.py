@@ -75,6 +75,7 @@ def test_etcdctl_completes_too() -> None:
     assert words(ETCDCTL, "etcdctl --endpoints a,b lease g") == ["grant"]
     assert words(ETCDCTL, "etcdctl get k --sort") == ["--sort-by"]
     assert "--cacert" in words(ETCDCTL, "etcdctl get --c")
+    assert words(ETCDCTL, "etcdctl endpoint status --cl") == ["--cluster"]
     assert candidates(ETCDCTL, "etcdctl --cacert ").files
 
 

@@ -25,17 +25,7 @@ RELEASE_S_MAX = 8.0
 """After a signal; then the lease is left to expire. `docker stop` waits 10 s."""
 NO_EXIT_CODE = 255
 """The exit code if the command was killed by a signal."""
-SIGNAL_NAMES = {
-    "SIGHUP": "hangup",
-    "SIGINT": "interrupt",
-    "SIGQUIT": "quit",
-    "SIGABRT": "aborted",
-    "SIGKILL": "killed",
-    "SIGSEGV": "segmentation fault",
-    "SIGPIPE": "broken pipe",
-    "SIGTERM": "terminated",
-}
-"""Go's names for the signals."""
+LAST_NAMED_SIGNAL = 31
 
 
 @command(
@@ -113,11 +103,17 @@ async def _run_command(hold: MutexHold, words: list[str], interrupted: asyncio.E
         raise CommandError(Exit.ERROR, _not_run(words[0], error)) from error
     await hold.release()
     if code < 0:
-        number = signal.Signals(-code)
-        text = SIGNAL_NAMES.get(number.name, number.name.lower())
-        raise CommandError(NO_EXIT_CODE, f"signal: {text}")
+        raise CommandError(NO_EXIT_CODE, f"signal: {_signal_name(-code)}")
     if code > 0:
         raise CommandError(code, f"exit status {code}")
+
+
+def _signal_name(number: int) -> str:
+    """Return Go's name: that of the C library, with a capital only in `CPU` and `I/O`."""
+    name = signal.strsignal(number) if number <= LAST_NAMED_SIGNAL else None
+    if name is None:
+        return f"signal {number}"
+    return name[0].lower() + name[1:] if name[1].islower() else name
 
 
 def _not_run(name: str, error: OSError) -> str:
