@@ -1,9 +1,10 @@
 """The stored history of selected keys.
 
-A chain has the *state* at each revision from its full backup's compaction to its last segment, and
-every *change* after the first of these. No file is indexed by key. So each is read at most once,
-when it is needed, and its selected rows are kept in a `SealedFile`. All reads go from new to old,
-because a search usually ends in the segments, without opening a full backup.
+A chain, which is a full backup with its segments (`backup.catalog.layout`), has the *state* at each
+revision from the backup's compaction to its last segment, and every *change* after the first of
+these. No file is indexed by key. So each is read at most once, when it is needed, and its selected
+rows are kept in a `SealedFile`. All reads go from new to old, because a search usually ends in the
+segments, without opening a full backup.
 
 Every method blocks.
 """
@@ -40,7 +41,7 @@ Change = tuple[int, bytes, Place | None]
 
 
 class Archive:
-    """One lineage, or one snapshot file.
+    """One lineage (the backups of one history of a cluster), or one snapshot file.
 
     Attributes:
         is_foreign: its revisions are not those of the cluster; it is only a state to copy from.
@@ -78,12 +79,13 @@ class Archive:
         self._mismatch_advice, self._cluster_oldest, self._cluster_revision = advice, oldest, now
 
     def check_witnesses(self) -> None:
-        """Compare them with the last intact full backup. A segment rarely has a witness."""
+        """Raise RefusedError if the last intact full backup contradicts the keys of `join`."""
+        # Segments are not enough: they rarely have one of these keys.
         oldest = min((kv.mod_revision for kv in self._witnesses.values()), default=self.newest + 1)
         refusals = []
         for backup in (one for one in reversed(self._backups) if one.revision >= oldest):
             try:
-                next(self._full_changes(backup, backup.revision), None)
+                next(self._full_changes(backup, backup.revision), None)  # `_keep` compares them
                 return
             except _DamagedError as refusal:
                 refusals.append(refusal)
@@ -108,7 +110,7 @@ class Archive:
                     seen.add(key)
                     if stored:
                         found.add(parse(self._file.read_at(*stored)))
-                    if not keys[1]:
+                    if not keys[1]:  # a single key
                         break
             return found
 
@@ -119,6 +121,7 @@ class Archive:
         found, pending = SealedKeys(self._file), sorted(wanted, key=itemgetter(1))
 
         def read_chain(backup: Backup) -> None:
+            """Read the pending keys whose revisions this chain has, and take them off `pending`."""
             first = bisect_left(pending, backup.oldest, key=itemgetter(1))
             revisions: dict[bytes, list[int]] = {}
             for key, revision in pending[first:]:
@@ -286,7 +289,11 @@ class Archive:
         yield from (change for change in self._kept(places[0]) if change[0] <= until)
 
     def _keep(self, chunks: Iterable[list[Row]], whole_at: int) -> tuple[Place, ...]:
-        """Store the selected rows of a file. A full backup has all keys of revision `whole_at`."""
+        """Store the selected rows of a file, and return the places of their lists of `Change`.
+
+        Raises RefusedError if it contradicts a witness. A full backup must have all that are not
+        newer than its revision, `whole_at`. For a segment, that is 0.
+        """
         is_selected, witnesses = self._is_selected, self._witnesses
         unseen = {key for key, kv in witnesses.items() if kv.mod_revision <= whole_at}
         places, count, values = [], 0, bytearray()

@@ -1,7 +1,8 @@
 """Opens what `--store` names, and decides whether it is the past of the cluster.
 
 Revisions mean something only within one history. So an archive is joined to the cluster only if
-nothing contradicts that, and any other must be named with `--lineage`.
+nothing contradicts that, and any other must be named with `--lineage`. A lineage is the backups of
+one history (`backup.catalog.lineage`). A witness, here, is a live key that a backup must match.
 """
 
 from collections.abc import AsyncIterator, Callable, Sequence
@@ -130,7 +131,7 @@ async def _find_own(client: Client, lineages: Sequence[Lineage]) -> tuple[Lineag
 
 
 async def _observe(client: Client, keys: Range, *more: Range) -> tuple[list[KeyValue], int, int]:
-    """Return the arguments of `Archive.join`."""
+    """Return a sample of the cluster's keys as witnesses, and its oldest and current revision."""
     now = (await client.kv.get(keys[0], count_only=True)).header.revision
     witnesses: list[KeyValue] = []
     for sample in (keys, prefix_range(b""), _KUBE_SYSTEM, *more):

@@ -1,4 +1,4 @@
-"""The files behind an archive: a lineage in a backup store, or a snapshot file.
+"""The files behind an archive: a snapshot file, or a lineage in a store (see `backup.catalog`).
 
 Each file is checked against its SHA-256 before any of it is parsed. Nothing that is decrypted or
 decompressed here is written to the disk, except into a `SealedFile`.

@@ -67,12 +67,9 @@ RUN ln -s "{name}-$TARGETARCH" /opt/kvorum \\
 
 
 def containerfile_text(base: str, extras: str, version: Version) -> str:
-    """Return a Containerfile that builds Kvorum from source, for another Python or other extras.
+    """Return a Containerfile that builds Kvorum from source, and emulates `version`.
 
-    Args:
-        base: a base image with Python 3.15 or newer.
-        extras: comma-separated package extras.
-        version: the etcd version that the image emulates.
+    `base` is an image with Python 3.15 or newer. `extras` are package extras, separated by commas.
     """
     ssh = _INSTALL.format("openssh-client") if "backup-sftp" in extras else ""
     if _DEBIAN_PYTHON.fullmatch(base):

@@ -34,11 +34,7 @@ _WITH_NAMES = {Check.HASH, Check.DATA_LOSS}
 
 
 def write_bundle(path: Path, evidence: Evidence | None, findings: Sequence[Finding]) -> None:
-    """Write the bundle atomically.
-
-    Raises:
-        OSError
-    """
+    """Write the bundle atomically. Raises OSError."""
     report = [
         (replace(finding, text="") if finding.check in _WITH_NAMES else finding).to_json()
         for finding in findings

@@ -68,14 +68,9 @@ class Evidence:
 async def collect_evidence(
     client: Client, tls: TlsOptions | None, *, hashes: bool, hash_s_max: float, busy_s: float
 ) -> Evidence:
-    """Query all members.
+    """Query all members, and sample their requests for `busy_s`, unless that is 0.
 
-    Args:
-        client: a client of the cluster.
-        tls: the client's TLS options.
-        hashes: also compare the data, for which each member reads its whole database.
-        hash_s_max: the timeout for that.
-        busy_s: how long to sample requests; 0 to skip that.
+    With `hashes`, also compare their data within `hash_s_max`. Each then reads its whole database.
 
     Raises:
         WireError: no endpoint is reachable.
@@ -97,7 +92,7 @@ async def _collect(
     get = partial(fetch, verify=verify)
     # At once: a repair may end within seconds, and the member would then pass for lost.
     stopped_for_repair = await find_stopped_for_repair(view, partial(get, tls=tls))
-    plain = await asyncio.gather(
+    http_probes = await asyncio.gather(
         *(
             asyncio.to_thread(probe_member, member.endpoint, tls, verify=verify)
             for member in reached
@@ -106,12 +101,12 @@ async def _collect(
     peer_urls = [
         url for member in reached for url in member.peer_urls if url.startswith("https://")
     ]
-    results = await asyncio.gather(
+    peer_certs = await asyncio.gather(
         *(asyncio.to_thread(presented_certificate, url, tls, verify=verify) for url in peer_urls)
     )
     pings = [await _ping_s(client, member) for member in reached]
-    probes = {member.id: probe for member, probe in zip(reached, plain, strict=True)}
-    presented = dict(zip(peer_urls, results, strict=True))
+    probes = {member.id: probe for member, probe in zip(reached, http_probes, strict=True)}
+    presented = dict(zip(peer_urls, peer_certs, strict=True))
     certificates = {
         url: cert if isinstance(cert, str) else cert.valid_until for url, cert in presented.items()
     }

@@ -77,7 +77,7 @@ def judge(
     certificates: Mapping[str, datetime | str],
     members_count: int,
 ) -> Finding:
-    """Return the finding on one member's peer URLs. It may dial them, and so block."""
+    """Return the finding on a member's peer URLs, given its `_links_to`. It may dial, and block."""
     label, urls = member.label, ",".join(member.peer_urls)
     if _is_cut_off(links):
         text = f"{', '.join(links)} cannot connect to {label} at its peer URL {urls}"

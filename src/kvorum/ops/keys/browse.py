@@ -177,7 +177,7 @@ class Browser:
     async def _paced(
         self, *, keys_only: bool, throttled: bool, keys_min: int = 0, revision: int = 0
     ) -> tuple[Get, Turn]:
-        """Return how one scan reads. All take turns, so several cost no more than one."""
+        """Return a scan's `get`, and its lock per page: several scans cost no more than one."""
         pause = STOCK_PAUSE if await implementation_of(self._client) == STOCK else KVORUM_PAUSE
         read, delay_s = self._getter(keys_only=keys_only, revision=revision), 0.0
 

@@ -50,9 +50,9 @@ async def read_stored_history(
                     omitted = max(version.version - 1, 0)
                     unread_until = (version.create_revision or version.mod_revision) - 1
                     break
-            elif version.low:
+            elif version.low:  # the history goes on before this gap
                 gaps.append(version)
-            elif version.high <= since:
+            elif version.high <= since:  # the search has ended, but not the history
                 unread_until = version.high
             else:
                 oldest = version.high

@@ -1,4 +1,7 @@
-"""The history of keys: what the cluster still has, and behind its compaction an archive's."""
+"""The history of keys: what the cluster still has, and behind its compaction an archive's.
+
+An archive reads backups (`ops.archive`). A *foreign* one is of another history than the cluster's.
+"""
 
 import asyncio
 from collections.abc import AsyncGenerator, Callable, Collection
@@ -224,7 +227,7 @@ def _find_deletions(archive: Archive, keys: Range, since: int, until: int) -> li
 def _find_version(
     archive: Archive, key: bytes, since: int, at: int, is_absent: bool
 ) -> KeyValue | Gap | None:
-    """Return a key's last version up to a revision, or the gap before it; None if there is none."""
+    """Return a key's last version up to `at`, a gap, or None. `is_absent`: it had no value then."""
     if not is_absent:
         if not archive.covers(at):
             return Gap(archive.nearest_before(at), at)

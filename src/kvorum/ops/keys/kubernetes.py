@@ -86,10 +86,7 @@ def object_prefix(key: bytes, depth: int) -> bytes:
     """Return an object's resource and namespace, such as `pods/default/` or `nodes/`.
 
     A custom resource gives `crontabs.example.com/a/`. The result is empty for a non-Kubernetes key.
-
-    Args:
-        key: the key, including the API server's prefix.
-        depth: 1 for the resource only; 0 to include the object's name.
+    With `depth` 1 it has only the resource, and with 0 also the object's name.
     """
     path = key.removeprefix(root_of(key))
     for begin, name in _RENAMED.items():

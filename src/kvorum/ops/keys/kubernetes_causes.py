@@ -189,6 +189,7 @@ class _Planner:
         yield from (one for one in self._effects.get(name, ()) if _is_owner(cause, one))
 
     def _add(self, causes: Iterable[Deletion]) -> None:
+        """Plan each cause, and all its effects, from the revision before the cause began."""
         stack = [(one, one.began - 1) for one in causes]
         while stack:
             one, point = stack.pop()
@@ -199,12 +200,12 @@ class _Planner:
                     if effect.created <= point < effect.began:
                         stack.append((effect, point))
                     elif one.key in _service_keys(effect.key) and effect.began <= point:
-                        stack.append((effect, effect.began - 1))  # its file was deleted first
+                        stack.append((effect, effect.began - 1))  # the Endpoints were deleted first
 
     async def _find_doubts(self) -> dict[bytes, Deletion]:
         """Return what went just before its parent, or hides its owner and went just after one."""
         spans: dict[bytes, tuple[int, int]] = {}
-        """By namespace. A custom resource without one may own objects in all."""
+        """The planned revisions by namespace. A custom resource without one may own in all."""
         for one, point in self._planned.values():
             resource, namespace, _ = split_key(one.key)
             if namespace or (b"." in resource and not may_be_parent(one.key)):

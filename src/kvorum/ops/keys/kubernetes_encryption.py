@@ -67,6 +67,7 @@ async def require_witnesses(
 async def _find_unwitnessed(
     history: History, resource: bytes, header: bytes, kvs: list[KeyValue], point: int
 ) -> bytes:
+    """Return the key of a value in `kvs` that has no witness; empty if all have one."""
     witnesses: dict[bytes, KeyValue] = {}
     is_empty = True
     async with aclosing(read(history.client, prefix_range(resource))) as stored:

@@ -56,8 +56,9 @@ class _Object(NamedTuple):
 class _Rank(NamedTuple):
     stage: int
     family: tuple[int, int, bytes]
-    """Of its first owner, with which it shares a transaction if it can."""
+    """The sort key of its topmost owner, with which it shares a transaction if it can."""
     level: int
+    """Its depth below that owner."""
 
 
 def _describe(kv: KeyValue) -> _Object:
@@ -132,13 +133,14 @@ def _own_rank(key: bytes, one: _Object, opaque_stage: int) -> _Rank:
     if one.uid:
         return _Rank(0, (1 if resource in _NEEDED else 2, 0, key), 0)
     # An owner is nearly always older than its dependents. A StatefulSet's claims are the exception.
-    turn = 1 if resource == b"persistentvolumeclaims" else 3
-    return _Rank(opaque_stage + one.is_replaceable, (turn, one.created, key), 0)
+    priority = 1 if resource == b"persistentvolumeclaims" else 3
+    return _Rank(opaque_stage + one.is_replaceable, (priority, one.created, key), 0)
 
 
 def _rank(
     objects: Mapping[bytes, _Object], owners: Mapping[bytes, set[bytes]], opaque_stage: int
 ) -> dict[bytes, _Rank]:
+    """Rank each object after its owners. It breaks any cycle by removing from `owners`."""
     while True:
         try:
             ordered = list(TopologicalSorter(owners).static_order())

@@ -166,7 +166,7 @@ class Pager:
             return await self._find_page(limit)
 
     async def _find_page(self, limit: int) -> RangeResponse | None:
-        empty = 0
+        empty_windows = 0
         while (start := self._next) is not None and is_in_range(start, self._keys):
             is_known, end = self._shape.locate(start)
             end = min(end, self._keys[1], key=end_order)
@@ -184,16 +184,17 @@ class Pager:
             if is_known:
                 continue
             shorter_scale = (self._scale - 1) // 8 * 8
-            if empty >= GAP_WINDOWS and self._shape.is_bounded(start, shorter_scale):
+            if empty_windows >= GAP_WINDOWS and self._shape.is_bounded(start, shorter_scale):
                 self._scale = shorter_scale
             # A window that only completed a shorter prefix is no reason for a wider one.
             elif len(start) <= len(end):
-                step = 2 << empty // EMPTY_WINDOWS
+                step = 2 << empty_windows // EMPTY_WINDOWS
                 self._scale -= step if step > 2 else min(step, (self._scale - 1) % 8 + 1)
-                empty += 1
+                empty_windows += 1
         return None
 
     def _rescale(self, page: RangeResponse, *, is_probe: bool, is_new: bool) -> None:
+        """Size the next window by a page. `is_probe`: its window was not a known span."""
         most, was_crowded = self._shape.window_keys, self._is_crowded
         self._is_crowded = page.count > most
         # If a narrower window is crowded too, the keys share a prefix, which only they can show.

@@ -74,14 +74,10 @@ async def plan_rollback(
     from_revision: int = 0,
     without_lease: bool = False,
 ) -> Plan:
-    """Plan the changes that return a range to an earlier revision.
+    """Plan the changes that return a range to the earlier revision `to_revision`.
 
-    Args:
-        history: the cluster's.
-        keys: the range.
-        to_revision: the revision to roll back to.
-        from_revision: undo only the changes up to this revision; 0: all.
-        without_lease: restore keys whose lease has expired, without a lease.
+    With `from_revision`, it undoes only the changes up to that one. With `without_lease`, it
+    restores keys whose lease has expired, without a lease.
 
     Raises:
         RefusedError: the revision is not in the history, the plan is too large, or a key has

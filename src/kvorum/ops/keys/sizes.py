@@ -35,10 +35,10 @@ def key_prefix(key: bytes, separator: bytes, depth: int) -> bytes:
     begin = len(separator) if key.startswith(separator) else 0
     end = 0
     for _ in range(depth):
-        result = key.find(separator, begin)
-        if result < 0:
+        separator_at = key.find(separator, begin)
+        if separator_at < 0:
             break
-        begin = end = result + len(separator)
+        begin = end = separator_at + len(separator)
     return key[:end]
 
 
@@ -50,14 +50,9 @@ async def usage_by_prefix(
     history: bool,
     kvs: AsyncIterable[KeyValue] | None = None,
 ) -> dict[bytes, Usage]:
-    """Return the usage of each prefix in a range.
+    """Return the usage of each prefix in a range, with `history` including the old revisions.
 
-    Args:
-        client: a client of the cluster.
-        keys: the range.
-        key_prefix: maps a key to the prefix that it counts towards.
-        history: include old revisions.
-        kvs: the keys of the range, if the caller reads them.
+    `key_prefix` maps a key to its prefix. `kvs` has the range's keys, if the caller reads them.
 
     Raises:
         ConfigError: there are more than `PREFIXES_MAX` prefixes.
@@ -105,7 +100,6 @@ class PrefixNode:
 
 
 def build_tree(usages: Iterable[tuple[bytes, Usage]], separator: bytes) -> PrefixNode:
-    """Build the prefix tree."""
     root = PrefixNode(b"")
     for path, usage in usages:
         node = root
@@ -114,8 +108,8 @@ def build_tree(usages: Iterable[tuple[bytes, Usage]], separator: bytes) -> Prefi
         while begin < len(path):
             # As in `key_prefix`, a leading separator does not end a prefix.
             after = len(separator) if begin == 0 and path.startswith(separator) else begin
-            result = path.find(separator, after)
-            end = len(path) if result < 0 else result + len(separator)
+            separator_at = path.find(separator, after)
+            end = len(path) if separator_at < 0 else separator_at + len(separator)
             name = path[begin:end]
             node = node.children.setdefault(name, PrefixNode(name))
             add_usage(node.usage, usage)

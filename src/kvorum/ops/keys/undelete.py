@@ -37,6 +37,7 @@ class Selection:
     point: int = 0
     """Each key of this revision counts as deleted by the next."""
     since: int = 0
+    """The search for deletions goes back no further than this revision."""
 
     @property
     def keys(self) -> Range:
@@ -63,7 +64,7 @@ async def plan_undelete(
     without_lease: bool = False,
     names_newer: bool = True,
 ) -> AsyncGenerator[Planned]:
-    """Plan to create those of the found keys that are missing."""
+    """Plan to create the found keys that are missing. `names_newer` reports rewritten ones too."""
     leases = Leases(client, without_lease)
     async for change, skip in compare_live(client, found):
         if change.before is None:
@@ -157,16 +158,16 @@ async def find_last_deletion(history: History, key: bytes, since: int = 0) -> in
             if isinstance(version, Gap):
                 point, end = version.low, version.high
                 gap = gap or (version if version.low != history.named_revision else None)
-            elif version.version and version.create_revision == created:
+            elif version.version and version.create_revision == created:  # of the current life
                 point, gap = version.mod_revision - 1, None
-            elif not version.version:
+            elif not version.version:  # a deletion
                 point = version.mod_revision - 1
             elif gap:
                 raise RefusedError(
                     f"{quote(key)} may have changed in {gap}, which no backup has",
                     f"to restore it as it was last seen, pass --to-revision={point}",
                 )
-            else:
+            else:  # the deleted value, which the key still had at `point`
                 return point + 1
     if live:
         raise RefusedError(f"{quote(key)} exists, and no deletion of it is known", SEE_DELETIONS)

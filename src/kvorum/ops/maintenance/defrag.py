@@ -110,7 +110,7 @@ class Report:
 
     @property
     def failed(self) -> tuple[MemberResult, ...]:
-        return tuple(turn for turn in self.results if turn.outcome == "failed")
+        return tuple(result for result in self.results if result.outcome == "failed")
 
 
 async def defragment(invocation: Invocation, options: DefragOptions) -> Report:

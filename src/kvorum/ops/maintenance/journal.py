@@ -53,6 +53,7 @@ class Journal:
     cluster_id: int = 0
     endpoints: list[str] = field(default_factory=list)
     baseline: ClusterBaseline | None = None
+    """The cluster's state before the step, to compare with afterwards."""
     entries: list[RestartEntry] = field(default_factory=list)
     backup: str = ""
     """The path of the snapshot that the run has saved."""
@@ -172,7 +173,7 @@ def open_journal(
             other = _read(other_path)
             if other.cluster_id == cluster_id or {*other.endpoints} & {*urls}:
                 others.append(other)
-    if not (kind or journal.entries):
+    if not (kind or journal.entries):  # an unfinished restart may be under another cluster ID
         journal = next((other for other in others if other.entries), journal)
     journal.others = [other for other in others if other.loss and other is not journal]
     return journal

@@ -4,8 +4,9 @@
     await rolling.begin(view)                   # preflight: equal data, earlier journals
     view = await rolling.step(view, text, act)  # baseline, health, journal, act, wait, verify
 
-The voters agree before a step, so those that it does not touch are its witnesses: if all agree
-afterwards, and no counter has gone back, nothing is lost. Only without a witness are the keys read.
+The voters agree before a step, on a state that is its *baseline* (`verify.baseline`). Those that it
+does not touch are its *witnesses*: if all agree afterwards, and no counter has gone back, nothing
+is lost. Only without a witness are the keys read.
 
 A journal exists while a step is unverified, or a loss unacknowledged, and at no other time. So the
 next run can trust one that it finds, and a finished command leaves nothing behind.
@@ -72,6 +73,7 @@ class RollingOperation:
     _compared: Sequence[MemberView] = field(default=(), init=False)
     """The members that have agreed on the last baseline."""
     _is_verifying: bool = field(default=True, init=False)
+    """False once --skip-check=data has passed over a failed check: no later step is verified."""
 
     async def begin(self, view: ClusterView, *, needs_keys: bool = False) -> None:
         """Check that the members agree, and verify the steps that earlier runs left unverified.
@@ -121,6 +123,7 @@ class RollingOperation:
         return odd - self.outliers if is_safe and is_minority else frozenset()
 
     async def _review(self, journal: Journal, view: ClusterView, *, needs_keys: bool) -> None:
+        """Compare the cluster with the baseline in an earlier run's journal, and refuse a loss."""
         before, now = journal.baseline, self._baseline
         assert before is not None
         verdict = Verdict.unknown("the members' data differs, or cannot be read")
@@ -235,7 +238,7 @@ class RollingOperation:
         later: ClusterBaseline | None,
         witnesses: Set[int],
     ) -> Verdict:
-        """Take a new baseline, and return whether it continues `before`."""
+        """Return whether a new baseline continues `before`. For the keys, `later` will do too."""
         is_alone = len(self._compared) == 1
         now = await self._take_baseline(view)
         losses = find_regressions(before, now, self.journal.seen_revision)

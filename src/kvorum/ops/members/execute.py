@@ -86,14 +86,9 @@ async def disarm_alarms(client: Client, alarms: Sequence[AlarmMember]) -> None:
 
 
 class PlanExecutor:
-    """Executes the steps of a plan in order.
+    """Executes the steps of a plan in order. `view` is the cluster for which they were planned.
 
-    Args:
-        invocation: the command.
-        view: the cluster for which the steps were planned.
-        steps: the plan.
-        begin: called when a new member must be started.
-        join_s_max: the timeout for a new member to catch up.
+    `begin` is called when a new member must be started, which then has `join_s_max` to catch up.
     """
 
     def __init__(

@@ -125,7 +125,7 @@ def inherit_monitoring(
         values = {flags.get(name) or "" for _, flags in members}
         if name == METRICS_URLS:
             values = {_readdress(flags.get(name) or "", one, new) for one, flags in members}
-        elif name == _AUDIT[0] and not len(values) == 1 < len(members):
+        elif name == _AUDIT[0] and not len(values) == 1 < len(members):  # no shared path
             values = {_rename(flags.get(name) or "", one, new) for one, flags in members}
         if len(values) == 1 and (value := values.pop()):
             inherited[name] = value
@@ -207,6 +207,7 @@ def _tls_flags(args: Sequence[str]) -> dict[str, str]:
 
 
 def _rename(path: str, old: MemberView, new: NewMember) -> str:
+    """Replace the old member's name and host in a path with the new one's, as whole words."""
     old_host, new_host = (
         urlsplit(urls[0]).hostname or "" for urls in (old.peer_urls, new.peer_urls)
     )

@@ -111,12 +111,8 @@ def plan_replace(
 ) -> list[Step]:
     """Plan the replacement of a member, possibly at the same URL with an empty disk.
 
-    Args:
-        view: the cluster.
-        word: the name, ID or URL of the old member.
-        new: its replacement.
-        was_removed: an earlier run has removed a member that matched `word`.
-        is_unfinished: that run has not succeeded.
+    `word` is the old member's name, ID or URL. With `was_removed`, an earlier run has removed a
+    member that matched it. With `is_unfinished`, that run has not succeeded.
 
     Raises:
         ConfigError, RefusedError: for the reasons in `plan_remove` and `plan_add`.
@@ -134,9 +130,9 @@ def plan_replace(
     if not named:
         if was_removed or any(map(new.matches, view.members)):
             return plan_add(view, new)
-        rest = add_command(new.name, new.peer_urls)
+        command = add_command(new.name, new.peer_urls)
         raise _unknown(
-            view, word, f"; if it was already removed, `{rest}` finishes the replacement"
+            view, word, f"; if it was already removed, `{command}` finishes the replacement"
         )
     old = _single_match(view, named, word)
     if new.is_at(old) and old.status is not None:
@@ -169,7 +165,6 @@ def add_command(name: str, peer_urls: Sequence[str]) -> str:
 
 
 def remove_command(member: MemberView) -> str:
-    """Return the command that removes a member."""
     return shlex.join(["kvorum", "member", "remove", member.label])
 
 
@@ -185,13 +180,9 @@ def replace_command(member: MemberView) -> str:
 def plan_scale(
     view: ClusterView, size: int, new: Sequence[NewMember], leaving: Sequence[str] = ()
 ) -> list[Step]:
-    """Plan scaling the cluster to `size` voting members.
+    """Plan scaling the cluster to `size` voting members, by adding `new` or removing `leaving`.
 
-    Args:
-        view: the cluster.
-        size: the target number of voting members.
-        new: the members to add.
-        leaving: the members to remove; by default unreachable ones first, the leader last.
+    By default, unreachable members are removed first, and the leader last.
 
     Raises:
         ConfigError: the names do not make up the difference.

@@ -114,11 +114,8 @@ class _Secrets:
 def issue_secrets(name: str, hosts: list[str], work: Path, report: ProgressCallback) -> None:
     """Create a release's CA unless it has one, issue both pairs, and revoke what is asked for.
 
-    Args:
-        name: The StatefulSet's name.
-        hosts: The members' names. The first is `*.DOMAIN`, where a Pod's name replaces the star.
-        work: An empty, private directory.
-        report: Receives progress messages.
+    `name` is the StatefulSet's. `hosts` are the members' names; the first is `*.DOMAIN`, where a
+    Pod's name replaces the star. `work` must be an empty, private directory.
 
     Raises:
         ConfigError, OperationError, OSError
@@ -129,7 +126,7 @@ def issue_secrets(name: str, hosts: list[str], work: Path, report: ProgressCallb
     for role, common_name, names, usage in leaves:
         cert, key = work / f"{role}.crt", work / f"{role}.key"
         authority.issue(cert, key, common_name=common_name, hosts=names, usage=usage)
-    authority.revoke([])
+    authority.revoke([])  # writes the CRL, which the members need even if it is empty
     secrets.store_pairs()  # a mistake in the ConfigMap must not let them expire
 
     requests = _read_requests(f"{name}-revoke", work / "revoke", authority)

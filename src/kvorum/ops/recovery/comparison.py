@@ -46,7 +46,7 @@ def replay_survivors(survivors: Sequence[Survivor], work_dir: Path, checks: Chec
         replayed = replay_copy(peer, entries, work_dir / "peer")
         with open_input(result) as first, open_input(replayed) as second:
             verdict = compare(first, second, labels, is_caught_up=is_caught_up)
-            if verdict.is_same and compact_revision(first) > 0:
+            if verdict.is_same and compact_revision(first) > 0:  # compactions hide split brains
                 verdict = _compare_logs(peer, chosen)
         shutil.rmtree(work_dir / "peer")
         if verdict.is_diverged:

@@ -237,7 +237,7 @@ def applied_index(path: Path) -> int:
 def read_survivors(
     data_dirs: Sequence[Path], wal_dirs: Sequence[Path], checks: Checks, rescued: Path | None = None
 ) -> list[Survivor]:
-    """Read data directories of one cluster, and return the one that an election would choose first.
+    """Read data directories of one cluster, and sort them: an election's winner comes first.
 
     `wal_dirs` is empty, or has one for each data directory. `rescued` is for a single one; see
     `Survivor.read`.

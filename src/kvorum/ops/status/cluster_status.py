@@ -323,7 +323,7 @@ async def _poll_members(
     urls = [*client.endpoints, *(url for member in listed.members for url in member.clientURLs)]
     responses = known | await _fetch_statuses(client, (url for url in urls if url not in known))
     view, started_s = _view_of(listed, client.endpoints, responses), monotonic_s()
-    is_stale = not view.has_quorum  # the unreachable members may have taken seconds
+    is_stale = not view.has_quorum  # ask again: waiting for the unreachable may have taken seconds
     while is_stale or monotonic_s() - started_s < _time_to_agree_s(view):
         await asyncio.sleep(POLL_S)
         reached = [url for url, response in responses.items() if not isinstance(response, str)]

@@ -52,13 +52,9 @@ def is_kvorum_image(name: str) -> bool:
 def check_image(
     member: str, new: NewImage, report_progress: ProgressCallback, pull_s_max: float | None
 ) -> Iterator[PreflightFinding]:
-    """Yield what is wrong with an image, and what could not be checked.
+    """Yield what is wrong with the image for the member with this label, and what is unchecked.
 
-    Args:
-        member: the label of the member that is to run it.
-        new: the image.
-        report_progress: told of a pull.
-        pull_s_max: the timeout of a pull; None in a dry run, which does not pull.
+    `pull_s_max` is the timeout of a pull; None in a dry run, which does not pull.
     """
     name = new.name
     if not _REFERENCE.fullmatch(name):
@@ -152,6 +148,7 @@ def _check_content(member: str, new: NewImage, image: runtime.Image) -> Iterator
     text = json.dumps(image.spec)
     # One of a custom build has no such variable, but its name or its history tells.
     may_be_kvorum = _KVORUM_VARIABLE in text or KVORUM in (new.name + text).lower()
+    # Any sign will do for Kvorum. For stock, only the sure sign of Kvorum rejects an image.
     if not may_be_kvorum if new.implementation == KVORUM else _KVORUM_VARIABLE in text:
         problem = f"{new.name} is not an image of {NAMES[new.implementation]}"
         yield PreflightFinding(member, problem, "Correct --image")

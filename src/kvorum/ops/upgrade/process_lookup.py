@@ -109,7 +109,7 @@ def identity_of(pid: int) -> str:
     with suppress(OSError):
         state, *fields = Path(f"/proc/{pid}/stat").read_bytes().rpartition(b")")[2].split()
         if state != b"Z":
-            return f"{pid}:{int(fields[18])}"
+            return f"{pid}:{int(fields[18])}"  # the field `starttime`
     return ""
 
 

@@ -1,7 +1,7 @@
 """One step of an upgrade or migration: the restart of a member, and its rollback.
 
-The binary may be replaced by `replace_binary`, a shell command or the operator. This module waits
-until the member reports the target, and otherwise starts it as before.
+The binary may be replaced by `replace_binary`, a shell command or the operator; each is a
+`BinarySwap`. This module waits until the member reports the target, and else starts it as before.
 
 Once the cluster version has risen, the old version no longer starts. An only member raises it by
 itself, and nobody can be asked about it while that member is down. It may also rise during a
@@ -278,5 +278,5 @@ class MemberRestart:
 
 
 async def _in_thread[T](call: Callable[[], T]) -> T:
-    """Make a blocking call, without holding up the renewals of this run's turn, or Ctrl-C."""
+    """Make a blocking call, without holding up the renewals of the lease in `turn`, or Ctrl-C."""
     return await asyncio.wrap_future(start_call(call))

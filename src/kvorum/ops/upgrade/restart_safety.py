@@ -48,11 +48,8 @@ def check_restart(
 ) -> Iterator[PreflightFinding]:
     """Yield the findings that make it dangerous to restart a member.
 
-    Args:
-        label: the member's.
-        args: its command line; empty if it is unknown.
-        process: its process, if it runs on this machine.
-        keeps_directory: it will be restarted in the same working directory.
+    `args` is its command line, or empty if unknown. `process` is None unless it runs here.
+    With `keeps_directory`, it will be restarted in the same working directory.
     """
     try:
         settings = settings_of(args, process)

@@ -33,12 +33,9 @@ _Check = Callable[[Path, Version], str]
 def find_unreadable(
     values: Mapping[str, str], version: Version, resolve: Callable[[str], Path]
 ) -> Iterator[str]:
-    """Name each file that stock would fail on, and the remedy.
+    """Name each file that this version of stock would fail on, and the remedy.
 
-    Args:
-        values: a member's settings, by flag name.
-        version: the version of stock etcd.
-        resolve: turns a path of the member into one that is valid here.
+    `values` has a member's settings by flag name. `resolve` makes a path of the member valid here.
 
     Raises:
         ConfigError: Kvorum cannot read a file either.

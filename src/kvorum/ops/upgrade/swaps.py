@@ -128,7 +128,10 @@ def _file_swap(record: Record) -> BinarySwap:
 def start_successor(
     record: Record, words: Sequence[str], pidfds: list[int], outputs: Sequence[int], **order: object
 ) -> subprocess.Popen[bytes]:
-    """Start a process that stops those in `pidfds`, and then runs `words` as the recorded user."""
+    """Start a process that stops those in `pidfds`, and then runs `words` as the recorded user.
+
+    It is added to `pidfds` and to `record`, so that a rollback stops it too.
+    """
     order = {**record["order"], **order, "words": words, "pidfds": pidfds}
     folder = order["folder"]
     started = subprocess.Popen(
@@ -148,11 +151,8 @@ def start_successor(
 def resume_swap(record: Record, ids: tuple[int, int], log: Path, *, local: bool) -> BinarySwap:
     """Rebuild the swap of an interrupted run. Its `apply` only completes one that had begun.
 
-    Args:
-        record: from the journal.
-        ids: the cluster ID and the member ID.
-        log: where a restarted process writes, unless it had a log file of its own.
-        local: a member of this machine may be restarted.
+    `ids` are the cluster's and the member's. Only with `local` may it restart the member. A
+    restarted process writes to `log`, unless it had a log file of its own.
     """
     kind = record.get("kind")
     if kind == "command":

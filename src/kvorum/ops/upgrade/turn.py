@@ -1,8 +1,8 @@
 """Mutual exclusion between the runs of --local on several machines.
 
 Started at once, as by a playbook, each run would find the cluster healthy and stop its own member.
-So they take turns. Their lock is a lease with a fixed ID, which etcd grants only once. It needs no
-key, and so leaves the keyspace and the revision as they are.
+So they take turns: a run has the *turn* while it holds a lease with a fixed ID, which etcd grants
+only once. That needs no key, and so leaves the keyspace and the revision as they are.
 """
 
 import asyncio
@@ -63,6 +63,7 @@ class Turns:
                         await self._leases.revoke(LEASE_ID)
 
     async def _grant(self) -> str | None:
+        """Return why to wait, or None to go ahead. During an alarm, that is without the lease."""
         try:
             await self._leases.grant(TTL_S, lease_id=LEASE_ID)
         except LeaseExistsError:

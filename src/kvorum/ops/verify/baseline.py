@@ -1,4 +1,4 @@
-"""A cluster's state before a step, and the check that a later state continues it.
+"""A *baseline* is a cluster's state before a step. This checks that a later state continues it.
 
 Members that agree with each other may all have lost their data. Only a baseline shows that.
 """
@@ -40,7 +40,7 @@ class ClusterBaseline:
     raft_index: int
     """A restore starts a new Raft log, even if it keeps the IDs and the keys."""
     keys: KeyDigest | None = None
-    """Only for a step that no other voter can witness."""
+    """Only if the step leaves no voter untouched, with which the others could be compared."""
     accounts: Mapping[str, int] = field(default_factory=dict)
     """A hash of each user and role at `auth_revision`."""
 
@@ -142,12 +142,12 @@ async def _compare_keys(
 ) -> Verdict:
     # If the revision went back, the keys of today show what is missing.
     revision = min(before.revision, now.revision)
-    found = await read_hash(client, view, member, revision, HASH_S_MAX)
-    if found and (revision, found.hash) == (before.revision, before.hash):
+    hashed = await read_hash(client, view, member, revision, HASH_S_MAX)
+    if hashed and (revision, hashed.hash) == (before.revision, before.hash):
         return SAME
     if before.keys is None:
         # A later compaction changes a hash. At its own revision, so may leftover tombstones.
-        is_comparable = found and found.compact_revision <= before.compact_revision < revision
+        is_comparable = hashed and hashed.compact_revision <= before.compact_revision < revision
         if is_comparable and before.hash is not None:
             return UNEXPLAINED
         return Verdict.unknown(

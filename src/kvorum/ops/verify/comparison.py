@@ -144,6 +144,7 @@ class _Comparer:
                 break
             self.suspicion = self._describe_hashes(responses) or self.suspicion
         else:
+            # The hashes never agreed, so the keys decide.
             if len(self.members) > 1 and (
                 mismatch := await self._compare_keys(revisions)
                 or await self._compare_history(revision)
@@ -223,8 +224,8 @@ class _Comparer:
             else:
                 unequal = probed
             probed = (equal + unequal) // 2
-        for old in (old for old in (unequal, oldest) if old < revision):
-            revisions = {member.id: old for member in self.members}
+        for past in (past for past in (unequal, oldest) if past < revision):
+            revisions = {member.id: past for member in self.members}
             with suppress(CompactedError):  # then no member serves it any more
                 if mismatch := await self._compare_keys(revisions, "history of"):
                     return mismatch

@@ -49,11 +49,7 @@ def first_difference(
 ) -> Verdict:
     """Compare two streams that are sorted by name, and name the first item that differs.
 
-    Args:
-        kind: what the items are, such as `key`.
-        first: the items of `labels[0]`.
-        second: the items of `labels[1]`.
-        labels: the two sides, for the message.
+    For the message, `kind` says what the items are, such as `key`, and `labels` names both sides.
     """
     lefts, rights = iter(first), iter(second)
     while True:

@@ -30,12 +30,9 @@ PRIVATE: Final = "AGE-SECRET-KEY-"
 
 
 class Packer:
-    """Compresses files and, if there are recipients, encrypts them.
+    """Compresses files, and encrypts them to `recipients` (public keys, `age1…` or `ssh-…`) if any.
 
     It also encrypts to an ephemeral in-memory key, so that it can verify its own files.
-
-    Args:
-        recipients: public keys, `age1…` or `ssh-…`.
 
     Raises:
         ConfigError: a key is invalid, or a package is missing.
@@ -70,9 +67,7 @@ class Packer:
 class Unpacker:
     """Decrypts and decompresses the output of a `Packer`.
 
-    Args:
-        identities: files with age or SSH private keys.
-        keys: in-memory private keys.
+    `identities` are files with age or SSH private keys, and `keys` are private keys in memory.
 
     Raises:
         ConfigError: a file has no key, or a package is missing.

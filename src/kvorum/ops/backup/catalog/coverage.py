@@ -2,6 +2,7 @@
 
 Revisions are comparable only within one history. So a lineage counts only if the cluster's position
 can follow it, and the cluster's row at the lineage's last witness is the same or compacted.
+The modules `lineage` and `position` define these terms.
 """
 
 import asyncio

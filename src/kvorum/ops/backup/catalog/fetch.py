@@ -1,4 +1,4 @@
-"""Downloads and checksums backup files, for restore, `--verify` and the service."""
+"""Downloads and checksums the files of a chain: a full backup and its segments (see `layout`)."""
 
 from collections import deque
 from collections.abc import Iterable, Iterator, Sequence

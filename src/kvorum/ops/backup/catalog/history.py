@@ -1,7 +1,7 @@
 """Whether two lineages can be one history, by their manifests and the names of their segments.
 
 One history has several lineages if its first backups coincided, a member was behind, a store could
-not be read, or a release up to 0.8.0 found no witness left.
+not be read, or a release up to 0.8.0 found no witness left. See `lineage` for both terms.
 """
 
 from kvorum.ops.backup.catalog.layout import FORMAT, Backup, sequence_number
@@ -23,7 +23,10 @@ def may_be_one_history(one: Lineage, other: Lineage) -> bool:
 
 
 def share_witness(one: Lineage, other: Lineage) -> bool:
-    """Related histories agree until they fork, so a match after a difference is chance."""
+    """Return whether the oldest row for which both have a witness has the same checksum in both.
+
+    Related histories agree until they fork, so a match after a difference is chance.
+    """
     ours, theirs = one.checksums, other.checksums
     oldest = min(ours.keys() & theirs.keys(), default=None)
     return oldest is not None and ours[oldest] == theirs[oldest]
@@ -48,7 +51,7 @@ def _went_back(one: Lineage, other: Lineage) -> bool:
 
 
 def _precedes(earlier: Backup, later: Backup) -> bool:
-    """Numbers alone repeat if a store was down, and clocks alone may differ."""
+    """Return whether it was written first. Numbers repeat if a store was down; clocks differ."""
     has_seen = earlier.lineage in later.supersedes or later.format < FORMAT
     is_numbered_lower = sequence_number(earlier.directory) < sequence_number(later.directory)
     return is_numbered_lower and (has_seen or earlier.time_ms < later.time_ms)

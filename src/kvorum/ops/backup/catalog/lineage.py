@@ -75,7 +75,7 @@ class Lineage:
 
     @property
     def witnesses(self) -> dict[bytes, tuple[int, str]]:
-        """The checksum and file of each witness of its last snapshot and later segment, by row."""
+        """By row: the checksum and file of each witness of its last snapshot and newest segment."""
         last = self.last
         witnesses = {bytes.fromhex(row): (crc, last.file) for row, crc in last.witnesses.items()}
         tail = max(self.last_segments, key=lambda segment: segment.last, default=None)
@@ -116,7 +116,7 @@ def group_lineages(backups: Iterable[Backup]) -> list[Lineage]:
     grouped: dict[str, list[Backup]] = {}
     for backup in backups:
         if not backup.without_quorum:  # only a quorum shows that a history is still the cluster's
-            grouped[backup.lineage] = grouped.pop(backup.lineage, [])
+            grouped[backup.lineage] = grouped.pop(backup.lineage, [])  # moves it to the end
         grouped.setdefault(backup.lineage, []).append(backup)
     lineages = [Lineage(sorted(found, key=lambda one: one.revision)) for found in grouped.values()]
     return sorted(lineages, key=lambda lineage: bool(lineage.with_quorum))
@@ -143,7 +143,7 @@ def witnesses_of(snapshot: DatabaseFile, backup: Backup) -> dict[str, int]:
 
 
 def _oldest_live_rows(snapshot: DatabaseFile, backup: Backup) -> list[bytes]:
-    """Follow only the oldest keys. An index of all is needed only if too few of them are left."""
+    """Return the oldest live rows. It indexes all keys only if too few of the first are alive."""
     oldest: dict[bytes, bytes] = {}
     start = b""
     for row, stored in islice(chain.from_iterable(snapshot.rows(KEY.name)), CANDIDATES_MAX):

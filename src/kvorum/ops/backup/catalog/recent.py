@@ -1,7 +1,8 @@
 """A catalog whose cost depends on the number of backups, and not on their segments.
 
-A service ends a chain where its next one begins. So the latest state of a lineage is in its last
-chains, however many backups of `--once` have followed them, and older chains need not be listed.
+A chain (see `layout`) is *listed* by reading its directory's file names, which describe its
+segments. A service ends a chain where its next one begins. So the latest state of a lineage is in
+its last chains, however many backups of `--once` have followed, and older ones need not be listed.
 """
 
 import os
@@ -39,17 +40,18 @@ def read_recent(store: Store, anchors: Anchors = lambda _: ()) -> Catalog:
     files: dict[str, list[str]] = {}
 
     def list_chain(directory: str) -> bool:
+        """List a directory once, and update its entry. Return whether it has segments."""
         if directory not in files:
             entries[directory], files[directory] = read_directory(store, directory)
         return isinstance(entry := entries[directory], Backup) and bool(entry.segments)
 
-    count = 0
+    files_count = 0
     for directory in reversed(entries):
-        if count >= FILES_MAX and (backup := _read_unlisted(store, directory)):
+        if files_count >= FILES_MAX and (backup := _read_unlisted(store, directory)):
             entries[directory] = backup
         else:
             list_chain(directory)
-            count += len(files[directory])
+            files_count += len(files[directory])
     for lineage in group_lineages(catalog_of(entries.values()).backups):
         for anchor in (len(lineage.backups) - 1, *anchors(lineage.backups)):
             chains = 0

@@ -1,4 +1,4 @@
-"""The words of a restore that refuses to choose a lineage, and of the warning before it."""
+"""The words of a restore that refuses to choose a lineage (see `choice`), and of the warning."""
 
 from kvorum.golang.text import format_size
 from kvorum.ops.backup.catalog.choice import Choice, choose_lineage

@@ -1,8 +1,8 @@
 """The times that backups cover, given a wall clock that may be stepped.
 
 Revisions are in order; their timestamps need not be. A step is detected against the monotonic
-clock, and recorded with the segment that follows it. It splits a chain into windows, within which
-times ascend. A time that the clock has shown twice, with different states, is ambiguous.
+clock, and recorded with the segment that follows it. It splits a chain (see `layout`) into windows
+of ascending times. A time that the clock has shown twice, with different states, is ambiguous.
 """
 
 from collections.abc import Iterable
@@ -65,7 +65,7 @@ class Window:
         return next((one for one in reversed(self.segments) if one.begin_ms <= time_ms), None)
 
     def bounds(self, time_ms: int) -> tuple[int, int]:
-        """Return the lowest and the highest revision that the names allow for a time."""
+        """Return the lowest and the highest revision at a time, by the segments' names."""
         segment = self.segment_at(time_ms)
         if segment is None:
             return self.revision, self.revision

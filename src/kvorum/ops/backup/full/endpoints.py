@@ -62,7 +62,7 @@ class MemberEndpoints:
         if not self._is_local or len(client.endpoints) > 1:
             return
         if not isinstance((await fetch_status(client, own))[1], str):
-            return
+            return  # it responds: a string would be the reason why not
         backups = (await to_daemon_thread(read_recent, store)).backups
         if not backups or (choice := choose_lineage(backups)).refusal:
             return  # the last backup may be another cluster's

@@ -50,8 +50,8 @@ async def back_up_once(job: BackupJob) -> Backup:
         await attempt(maintenance.prune(store, taken))
     for store in (store for store in job.stores if store in taken.stores or not failures):
         await to_daemon_thread(warn_of_refusal, store, job.report_progress)
-    failures = failures or [*taken.read_errors]  # retention names those that persist
-    if not taken.backup.without_quorum:  # that is the graver news, and has its own exit code
+    failures = failures or [*taken.read_errors]  # one that persists has failed retention too
+    if not taken.backup.without_quorum:  # a missing quorum is graver, and has its own exit code
         failures += taken.foreign_endpoints
     if failures:
         having = " and ".join(sorted(store.url for store in taken.stores))

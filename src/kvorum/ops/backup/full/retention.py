@@ -2,6 +2,7 @@
 
 A backup is removed together with its segments. A lineage always keeps its last backup, and the one
 that reaches its latest revision. A marker keeps the other store from copying a removed one back.
+See `lineage` and `layout` in `catalog` for these terms.
 """
 
 from collections.abc import Collection, Iterable, Sequence
@@ -82,7 +83,7 @@ def expired_in_lineage(lineage: Lineage, retention: Retention, now: datetime) ->
     """Return the backups of a lineage that retention removes."""
     furthest = max(reversed(lineage.backups), key=lambda backup: backup.newest)
     directories = [backup.directory for backup in lineage.backups]
-    # The rules apply again without the others, so that a burst of those cannot evict the history.
+    # A burst of backups for auth or without a quorum must not evict the regular ones.
     regular = [backup.directory for backup in lineage.with_quorum if not backup.is_for_auth]
     expire = partial(expired_backups, keep=retention.keep, tiered=retention.tiered, now=now)
     kept = set(regular).difference(expire(regular)) | {furthest.directory}
@@ -138,11 +139,12 @@ def remove_expired(
         directories = set(expired_in_lineage(lineage, retention, as_of)) - {*in_use}
         removable = [one for one in lineage.backups if one.directory in directories]
         if removable:
-            if lineage.last.directory != newest.directory:  # it may be all that the lineage keeps
+            # The last backup may be all that the lineage keeps, so raise first if it is damaged.
+            if lineage.last.directory != newest.directory:
                 for name, sha256 in lineage.last.checksums.items():
                     download(store, name, sha256, None)
             expired += [backup.directory for backup in removable]
-            # Its holder is removed only with a later marker, so they do not pile up.
+            # Markers do not pile up: each goes with its directory, once a later one replaces it.
             revision, number = max(backup.order for backup in removable)
             markers.append(f"{lineage.last.directory}/{REMOVED}{revision}-{number}")
     # A directory from the last day may still be being written. One with segments and a snapshot has
@@ -155,7 +157,7 @@ def remove_expired(
         and sequence_number(directory) < sequence_number(newest.directory)
         and now - time_of(directory) > _DAY
     ]
-    with suppress(StoreError):  # a full store may take them only afterwards
+    with suppress(StoreError):  # a full store gets the remaining markers after the removals
         while markers:
             put_bytes(store, markers[-1])
             markers.pop()

@@ -111,7 +111,7 @@ async def fetch_hash(
     """Return the hash of a member that may lag; None if it is unreachable or has compacted it."""
     async with member_client(client, member) as one:
         with suppress(WireError):  # without quorum it may still have the revision
-            await one.kv.get(b"\0", count_only=True)
+            await one.kv.get(b"\0", count_only=True)  # a linearizable read lets it catch up
         with suppress(WireError):
             return await member_hash(one, revision, compacted)
     return None

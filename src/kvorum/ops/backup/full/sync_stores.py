@@ -120,6 +120,7 @@ class StoreSync:
     def _copy_backup(
         self, source: Store, target: Store, backup: Backup, offered: list[str], had: list[str]
     ) -> list[CorruptionError]:
+        """Copy the source's files (`offered`) that are not among the target's (`had`)."""
         if MANIFEST not in had and not (MANIFEST in offered and backup.file in offered):
             return []
         checksums = {backup.file: backup.sha256}
@@ -136,14 +137,14 @@ class StoreSync:
             return []
         if MANIFEST in missing and backup.file in had:
             missing.insert(0, backup.file)  # its writer may have died before it had read it back
-        errors, count = [], 0
+        errors, copied = [], 0
         try:
             for file in missing:
                 name = f"{backup.directory}/{file}"
                 try:
                     if (source, name) not in self._skipped:
                         self._copy(source, target, name, checksums[file])
-                        count += 1
+                        copied += 1
                         continue
                 except CorruptionError as error:
                     self._skipped.add((source, name))
@@ -151,9 +152,9 @@ class StoreSync:
                 if file == backup.file:
                     break  # the rest is useless without the snapshot
         finally:
-            if count:
+            if copied:
                 self._report_progress(
-                    f"copied {pluralize(count, 'file')} of {backup.directory} from {source.url} "
+                    f"copied {pluralize(copied, 'file')} of {backup.directory} from {source.url} "
                     f"to {target.url}"
                 )
         return errors

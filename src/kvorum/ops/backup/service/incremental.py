@@ -146,7 +146,6 @@ class Spool:
         return self._newest_ms
 
     def close_segment(self) -> None:
-        """Close the open segment."""
         if self._open is not None:
             self._closed_segments.append(self._open)
             self._memory_bytes += len(self._open.content)

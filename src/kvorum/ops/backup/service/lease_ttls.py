@@ -79,8 +79,8 @@ class LeaseTtls:
                 async with asyncio.timeout(TTL_TIMEOUT_S):
                     await self._progress.wait()
         named = self._late.union(lease_ids)
-        self._late = {member for member in named if member in self._wanted}
-        known = [Lease(member, self._ttls[member]) for member in named if member in self._ttls]
+        self._late = {id_ for id_ in named if id_ in self._wanted}
+        known = [Lease(id_, self._ttls[id_]) for id_ in named if id_ in self._ttls]
         if len(self._ttls) > CACHED_MAX:
             self._ttls = dict(islice(self._ttls.items(), len(self._ttls) - CACHED_MAX // 2, None))
         if len(self._current) > CACHED_MAX // 4:

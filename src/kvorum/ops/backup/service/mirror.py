@@ -1,4 +1,4 @@
-"""A local copy of a chain, so that periodic verification downloads each file only once."""
+"""A local copy of a `Chain`'s files, so that periodic verification downloads each only once."""
 
 import shutil
 from pathlib import Path

@@ -2,6 +2,7 @@
 
 The watch is opened before a full backup begins, and the spool keeps what arrives meanwhile. Each
 chain therefore starts at its own snapshot, and the previous chain continues up to that revision.
+See `chain`, `incremental` (the spool), `fingerprint` and `catalog.lineage` for these terms.
 """
 
 import asyncio
@@ -127,15 +128,15 @@ class Recording:
     async def check_fingerprint(self) -> None:
         """Update `is_outdated`. Raises WireError."""
         chain, known, requested_s = self.chains[-1], self._fingerprint, monotonic_s()
-        if known is None:  # a full backup helps only once they can be read
-            await self._watched.auth.user_list()
+        if known is None:  # a full backup helps only once the users can be read
+            await self._watched.auth.user_list()  # raises until then
         if known is not None and known == await read_fingerprint(self._watched, known.has_status):
             self._metrics.fingerprint_complete_s = max(
                 self._metrics.fingerprint_complete_s, requested_s
             )
             return
         await self.catch_up()  # they also change with a restore, which must end the lineage first
-        self.is_outdated = self.chains[-1:] == [chain]
+        self.is_outdated = self.chains[-1:] == [chain]  # unless a new chain has begun meanwhile
 
     def attach(self, taken: StoredBackup, fingerprint: Fingerprint | None) -> None:
         """Start a chain on a new full backup, unless that may be behind the cluster."""
@@ -218,7 +219,7 @@ class Recording:
             chain.is_confirmed = True
 
     def _next(self) -> Chain | None:
-        """Update the bookkeeping, and return a chain that has a segment to upload."""
+        """Confirm new chains, drop finished ones, trim the spool. Return a chain to append to."""
         for chain in self.chains:
             if not chain.is_confirmed:
                 self._confirm(chain)

@@ -1,4 +1,7 @@
-"""The continuous backup service: scheduled full backups, incremental segments and retention."""
+"""The continuous backup service: scheduled full backups, incremental segments and retention.
+
+See `recording` for recordings and chains, `catalog.lineage` for lineages, `full.twins` for twins.
+"""
 
 import asyncio
 from collections.abc import Awaitable, Sequence
@@ -127,7 +130,7 @@ class Service:
                 work = self._metrics.attempt("fingerprint", self._store_outdated(recording))
                 await self._with_timeout(work, text, LAST_FULL_S_MAX)
         if recording.broken is not None:
-            self._metrics.gaps_total += self._newest is not None
+            self._metrics.gaps_total += self._newest is not None  # no gap before the first backup
             self._metrics.failed("full", f"{recording.broken}; a new full backup is needed")
             if isinstance(recording.broken, DivergedError):
                 self._divergence = str(recording.broken)
@@ -138,6 +141,7 @@ class Service:
             await self._with_timeout(self._finish(recording), text)
 
     async def _store_outdated(self, recording: Recording) -> None:
+        """Take a last full backup if members, users or roles have changed since the latest."""
         if recording.chains and recording.broken is None:
             await recording.check_fingerprint()
         if recording.is_outdated and recording.broken is None:
@@ -201,7 +205,7 @@ class Service:
         metrics.report_progress(f"stored {backup.directory}, revision {backup.revision}")
 
     async def _wait_until_due(self, recording: Recording) -> bool:
-        """Wait until a full backup is due. Return whether only the fingerprint calls for it."""
+        """Wait until a full backup is due. Return whether only members, users or roles need it."""
         started_s, started = monotonic_s(), utc_now()
         due = self._schedule.next(started)
         while not (recording.broken or recording.wants_full or recording.is_outdated):
@@ -218,6 +222,7 @@ class Service:
                 "members, users or roles have changed; taking a full backup"
             )
         self._metrics.full_due_time_seconds = utc_now().timestamp()
+        # An unscheduled backup that comes soon after the last one backs off.
         if (left_s := started_s + STEADY_S - monotonic_s()) <= 0:
             self._unscheduled.reset()
         else:

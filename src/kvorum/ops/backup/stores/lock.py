@@ -49,8 +49,9 @@ class StoreLock:
         """How often `renew` must be called."""
         self._me = f"{socket.gethostname()} {secrets.token_hex(8)}"
         self._origin = [] if store is primary else [sha256(place_of(primary)).hexdigest()[:8]]
+        """The second part of the scope, in a secondary store."""
         self._scope: list[str] = []
-        self._turn = asyncio.Lock()
+        self._turn = asyncio.Lock()  # one `renew` at a time
         self._files: list[FileLock] = []
         self._objects: set[str] | None = None
         """The lock objects in the scope that are known to exist; None before the takeover."""
