@@ -65,7 +65,7 @@ def install_copy(wal_dir: Path, snap_dir: Path, copy: Path, snapshot: Snapshot, 
     Raises:
         UnfitCopyError, CorruptionError, OSError
     """
-    copy.stat()  # if the directory has been replaced since the download, its files must stay
+    copy.stat()  # raises before any change if the directory was replaced since the download
     place = snapshot.metadata
     wal, contents = Wal.open(wal_dir, wal_start(wal_dir, snap_dir))
     with wal:
@@ -77,8 +77,8 @@ def install_copy(wal_dir: Path, snap_dir: Path, copy: Path, snapshot: Snapshot, 
         if not has_entry:
             SnapshotFiles(snap_dir).save(snapshot)
             wal.save_snapshot(WalSnapshot(place.index, place.term, place.conf_state))
-        # A follower acknowledges its commit index to any leader of its term. With the term of the
-        # copy's last entry, that could be a deposed leader, which has other entries up to there.
+        # Adopt the sender's term. In an older one, a deposed leader with other entries up to the
+        # commit index would take this member's acknowledgement of that index for a match.
         state = contents.hard_state
         term = max(state.term, term)
         vote = state.vote if term == state.term else 0

@@ -51,7 +51,7 @@ def enveloped(request: TxnRequest) -> TxnRequest:
 def ignore_lease_targets(request: TxnRequest) -> None:
     """Rewrite the lease compares that a 3.2 member proposed, to what they mean in 3.2.
 
-    It drops the operand and keeps the target, which it then treats as any unknown one.
+    Such a member proposes them without their operand, and evaluates LEASE as an unknown target.
     """
     for compare in request.compare:
         if compare.target == Compare.LEASE and not compare.HasField("lease"):

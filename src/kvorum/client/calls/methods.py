@@ -182,7 +182,7 @@ def needs_leader(method: Method[Any, Any], request: Any) -> bool:
         return not request.serializable
     if method is TXN_READ:
         return not all(op.request_range.serializable for op in (*request.success, *request.failure))
-    if method.is_read:
+    if method.is_read:  # the others are rare, and are repeated on another member if they wait
         return method is AUTHENTICATE or method is LEASE_TIME_TO_LIVE
     return method.path.startswith(_REPLICATED)
 

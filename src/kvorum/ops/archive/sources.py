@@ -91,6 +91,7 @@ class StoredLineage:
             yield from _read_bucket(name, database, KEY.name)
 
     def segments(self, backup: Backup, segments: Sequence[Segment]) -> Generator[Unpacked]:
+        # The first bytes of each are fetched ahead, concurrently; for most that is the whole file.
         heads = read_heads(self._store, backup, segments, sftp_logins=SFTP_LOGINS_MAX)
         for segment, head in zip(segments, heads, strict=True):
             name, packed, content = f"{backup.directory}/{segment.name}", BytesIO(), BytesIO()

@@ -112,9 +112,10 @@ class History:
         With `may_lack`, a key whose revision is not in the history is left out too.
         """
         if wanted and not self.is_foreign:
-            oldest = await oldest_revision(self.client, (min(wanted)[0], b""))
-            live = sorted(one for one in wanted if one[1] >= oldest)
-            wanted = [one for one in wanted if one[1] < oldest]
+            any_key, _ = min(wanted)  # the probe needs one that the user may read
+            oldest = await oldest_revision(self.client, (any_key, b""))
+            live = sorted((key, revision) for key, revision in wanted if revision >= oldest)
+            wanted = [(key, revision) for key, revision in wanted if revision < oldest]
             for some in batched(live, PAGE_KEYS, strict=False):
                 for kv in filter(None, (await read_at(self.client, some)).values()):
                     yield kv
@@ -123,8 +124,9 @@ class History:
                 raise CompactedError
             return
         if may_lack:
-            covered: set[int] = await in_thread(set, filter(archive.covers, {r for _, r in wanted}))
-            wanted = [one for one in wanted if one[1] in covered]
+            revisions = {revision for _, revision in wanted}
+            covered = await in_thread(lambda: set(filter(archive.covers, revisions)))
+            wanted = [(key, revision) for key, revision in wanted if revision in covered]
         for kv in await in_thread(archive.values_at, wanted):
             yield kv
 

@@ -34,8 +34,8 @@ def consensus_core(options: ServerOptions, opened: OpenedMember, log: Logger) ->
             check_quorum=True,
             pre_vote=options.pre_vote,
             async_storage_writes=True,
-            apply_unstable=True,
-            fewer_messages=True,
+            apply_unstable=True,  # apply committed entries before our own WAL has them
+            fewer_messages=True,  # a follower does not acknowledge a new commit index
             is_restart=not opened.is_new,
             trace=partial(log_trace_event, log.named("raft")),
         )
