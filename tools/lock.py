@@ -60,7 +60,8 @@ def requirements_file(*groups: str) -> Iterator[str]:
 def install(*groups: str) -> None:
     pip = [sys.executable, "-m", "pip", "install", "--quiet", "--require-hashes", "--no-deps"]
     with requirements_file(*groups) as file:
-        sys.exit(subprocess.call([*pip, "--requirement", file]))
+        # Python compiles what it imports, which is a small part of these packages.
+        sys.exit(subprocess.call([*pip, "--no-compile", "--requirement", file]))
 
 
 def resolve(requirements: list[str], output: Path, *flags: str) -> dict[str, str]:

@@ -6,8 +6,8 @@ of a template process that has only imported the commands: 0.03 s and 0.1 s. Fro
 fork behaves as a new process: it has its own arguments, environment, working directory and file
 descriptors, its parent is the test, and it handles signals alike.
 
-Each backup is verified by a temporary member, which is a fork too. A process can adopt only its own
-descendants, so `kvorum backup` first forks a template for itself.
+Backups and recoveries start a temporary member, which is a fork too. A process can adopt only its
+own descendants, so these commands first fork a template for themselves.
 
 A new process is started where a difference could show: on a terminal, with other resource limits,
 with other variables that Python or a library reads at startup, and with unusual `Popen` arguments.
@@ -40,12 +40,15 @@ import kvorum.cli
 PROGRAMS = {f"kvorum.cli.{name}" for name in ("etcd", "etcdctl", "etcdutl", "kvorum")}
 PROGRAMS |= {"tests.support.forked_worker"}
 TEMPORARY_MEMBER = "kvorum.embed.offline_member"
+WITH_TEMPORARY_MEMBER = {"backup", "recover-quorum", "restore"}
 PRELOADED = (
     "_strptime",
     "cryptography.hazmat.backends.openssl.backend",
     "encodings.idna",
     "kvorum.client.calls.handshake",
     "kvorum.embed.member",
+    "kvorum.ops.backup.full.once",
+    "kvorum.ops.doctor.checks",
     "kvorum.tls.contexts",
     "uvloop",
 )
@@ -183,14 +186,16 @@ def _run_command(mains: Mains, request: dict[str, Any], files: list[int]) -> NoR
     copies = [fcntl.fcntl(given, fcntl.F_DUPFD, max(numbers) + 1) for given in files]
     for number, copy in zip(numbers, copies, strict=True):
         os.dup2(copy, number)
-    for kept, next_kept in pairwise([*sorted(set(numbers)), os.sysconf("SC_OPEN_MAX")]):
+    # Not up to the limit: a Python that was built for an old glibc would try each number.
+    end = max(map(int, os.listdir("/proc/self/fd"))) + 1
+    for kept, next_kept in pairwise([*sorted(set(numbers)), end]):
         os.closerange(kept + 1, next_kept)
     signal.signal(signal.SIGINT, signal.default_int_handler)
     os.chdir(request["cwd"])
     os.environ.clear()
     os.environ.update(request["env"])
     module, *arguments = request["argv"]
-    if request["argv"][:2] == ["kvorum.cli.kvorum", "backup"]:
+    if module == "kvorum.cli.kvorum" and arguments and arguments[0] in WITH_TEMPORARY_MEMBER:
         install(_fork_template(mains))
     directory = os.path.join(kvorum.__path__[0], *module.split(".")[1:])
     sys.argv = [os.path.join(directory, "__main__.py"), *arguments]
