@@ -43,7 +43,6 @@ UNSEEDED = $(BIN)/python -m pytest $(if $(COMPILED),-m "not pure") $(PYTEST_FLAG
 SEEDED = $(SEEDS) $(UNSEEDED)
 MARKED = -m '($(1))$(if $(COMPILED), and not pure)'
 PYTEST = $(SEEDED) --deadline=300 --dist loadfile --no-loadscope-reorder
-COMPILED_MARKS ?= fast or integration
 # The packages that mypyc compiles, and clusters with stock members.
 COMPILED_TESTS := $(addprefix tests/unit/,client cluster datadir embed http2 mvcc peer proto raft \
 	rpc server storage wal base/test_histogram.py) tests/smoke \
@@ -72,7 +71,7 @@ unexport PYTHONDONTWRITEBYTECODE
 
 .PHONY: help up check test test-integration test-extended test-compiled test-all coverage robustness soak
 .PHONY: soak-aging stress test-node images publish
-.PHONY: simulate lowest interop wheel bundle release lint lint-js lint-workflows format docs lock figures bench bench-single clean
+.PHONY: simulate lowest interop wheel bundle release lint lint-portable lint-js lint-workflows format docs lock figures bench bench-single clean
 .PHONY: stock stock32 stock33 stock35 stock36 stock37 bbolt kubernetes emulators
 
 ##@ Every day
@@ -89,14 +88,16 @@ test: $(VENV)/.dev $(BUILD)  ## the fast tier: needs nothing but Python (TESTS=P
 	$(PYTEST) -n $(JOBS) $(or $(TESTS),--tier=fast --hypothesis-profile=quick $(call MARKED,not slow))
 
 # What mypy infers for a mix of types can depend on the hash seed.
-lint: export PYTHONHASHSEED := $(SEED)
+lint lint-portable: export PYTHONHASHSEED := $(SEED)
 lint: $(VENV)/.dev  ## style, types, import layers
 	$(BIN)/ruff check .
 	$(BIN)/ruff format --check .
 	$(BIN)/mypy
+	$(BIN)/lint-imports
+
+lint-portable: $(VENV)/.dev  ## the types of the client and etcdctl on Windows and macOS
 	for platform in win32 darwin; do \
 		$(BIN)/mypy --platform $$platform --cache-dir .mypy_cache/$$platform $(PORTABLE) || exit 1; done
-	$(BIN)/lint-imports
 
 lint-js: .stock/biome/.done  ## check the console's JavaScript (needs micromamba; FIX=1 applies the fixes)
 	.stock/biome/bin/biome check --error-on-warnings $(if $(FIX),--write)
@@ -132,7 +133,7 @@ test-extended: $(EXTENDED_TOOLS) $(BUILD)  ## the extended tier: other stock ver
 
 test-compiled: $(INTEGRATION_TOOLS)  ## the tests of the compiled packages, on the compiled build
 	$(MAKE) test COMPILED=$(or $(COMPILED),1) \
-		TESTS="--tier=fast --tier=integration -m '($(COMPILED_MARKS)) and not pure' $(COMPILED_TESTS)"
+		TESTS="--tier=fast --tier=integration $(COMPILED_TESTS)"
 
 test-node: $(VENV)/.interop $(NODE)/disk.img $(call IMAGE,3.6) .stock/helm/.done  ## docs/operate/kubernetes/ and the chart on a kubeadm node in a virtual machine (as root on Debian)
 	$(SUMS)
@@ -145,7 +146,7 @@ test-all:  ## three tiers, the archive's build, the lowest dependencies, a relea
 		"make images" \
 		"make coverage" \
 		"make test-compiled COMPILED=archive" \
-		"make --jobs=2 --keep-going lowest release"
+		"make --jobs=2 --keep-going lint-portable lowest release"
 
 coverage: $(VENV)/.interop  ## every tier, with a line coverage report in build/coverage
 	$(BIN)/python tools/line_coverage.py build/coverage \

@@ -13,6 +13,8 @@ WATCH = """
 import asyncio, sys
 from kvorum.client import Client
 
+pytestmark = pytest.mark.extended
+
 async def main(endpoint, last):
     async with Client([endpoint]) as client:
         async for response in client.watch(b"k", b"l", start_revision=1):

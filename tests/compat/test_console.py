@@ -5,11 +5,15 @@ from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
 
+import pytest
+
 from kvorum import Etcd
 from tests.support.console.running import Console, start_console
 from tests.support.ops_cli import kvorum
 from tests.support.releases import Release
 from tests.support.servers import start_server
+
+pytestmark = pytest.mark.extended
 
 LIST_ROUTES = "from kvorum.console.app import READS, WRITES; print(*READS, *WRITES)"
 POD = "/registry/pods/shop/web"

@@ -18,6 +18,8 @@ from tests.support.servers import Server, free_port, start_server
 AROUND_FRAGMENT = """
 from kvorum.client import Client
 
+pytestmark = pytest.mark.extended
+
 async def main():
     async with Client(["127.0.0.1:2379"]) as client:
         await client.kv.put(b"counter", b"1")

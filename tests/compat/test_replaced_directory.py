@@ -10,10 +10,11 @@ from tests.support.ops_cli import FAILED, kvorum
 from tests.support.releases import RELEASES
 from tests.support.servers import start_server
 
+pytestmark = pytest.mark.extended
+
 RELEASE_0_6 = RELEASES[6]
 
 
-@pytest.mark.extended
 def test_backup_fails_if_the_snapshot_lacks_acknowledged_writes(tmp_path):
     with start_server(env=RELEASE_0_6.extract().variables) as server:
         with Calls(server.target) as calls:

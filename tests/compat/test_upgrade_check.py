@@ -12,6 +12,8 @@ from tests.support.releases import RELEASES
 from tests.support.servers import free_port, is_healthy
 from tests.support.waiting import wait_until
 
+pytestmark = pytest.mark.extended
+
 WITH_ALIASES = RELEASES[8]
 SETTINGS = """
 --data-dir={data} --listen-peer-urls=http://127.0.0.1:{peer}

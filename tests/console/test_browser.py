@@ -33,6 +33,8 @@ from itertools import accumulate, chain, repeat
 from kvorum.cli.kvorum import main
 from kvorum.console import observer
 from kvorum.ops.keys import throttle as t
+
+pytestmark = pytest.mark.extended
 t.BURST_KEYS, t.KEYS_PER_S, t.WRITES_PER_S, t.QUIET_S = 0, 0.001, 0, 1e9
 observer.unix_ms = accumulate(chain([10**12, 2000, 60_000], repeat(2000))).__next__
 raise SystemExit(main())

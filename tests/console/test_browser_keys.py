@@ -14,6 +14,8 @@ from tests.console.tab import Tab, audit, expect, shared_tab, tab
 from tests.support.cluster import start_cluster
 from tests.support.console.running import start_console
 
+pytestmark = pytest.mark.extended
+
 __all__ = ["audit", "shared_tab", "tab"]  # fixtures
 
 HOSTILE = "<img src=x onerror=alert(1)>&#?"

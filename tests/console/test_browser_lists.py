@@ -19,6 +19,8 @@ from tests.support.programs import run_program
 from tests.support.servers import free_port
 from tests.support.stock import require_stock_36
 
+pytestmark = pytest.mark.extended
+
 __all__ = ["shared_tab", "tab"]  # fixtures
 
 
@@ -58,7 +60,6 @@ def test_live_says_where_it_lacks_changes(tab: Tab, member: Twin, console: Conso
     tab.sees(".note", "61 older changes are not listed")
 
 
-@pytest.mark.extended
 def test_live_shows_that_it_reconnects(tab: Tab, member: Twin) -> None:
     with (
         closing(Tunnel(member.server.client_port)) as tunnel,
@@ -107,7 +108,6 @@ def test_quoted_text_is_found_as_typed_and_as_its_bytes(member: Twin, console: C
     assert sum(len(line["matches"]) for line in lines) == 2
 
 
-@pytest.mark.extended
 def test_dead_endpoint_shows_the_other_members_but_no_keys(tab: Tab) -> None:
     with start_cluster(["stock3.6"] * 3) as cluster:
         cluster.move_leader(1)
@@ -166,7 +166,6 @@ def test_backups_takes_what_it_shows_beyond_a_double(
     assert str(newest) in (tmp_path / "restored.txt").read_text()
 
 
-@pytest.mark.extended
 def test_backups_warns_if_a_restore_would_take_another_lineage(
     tab: Tab, member: Twin, tmp_path: Path
 ) -> None:

@@ -18,6 +18,8 @@ from tests.support.servers import Server, free_port, start_server
 from tests.support.stock import require_stock_36
 from tests.support.waiting import wait_until
 
+pytestmark = pytest.mark.extended
+
 __all__ = ["shared_tab", "tab"]  # fixtures
 
 NGINX = """daemon off; master_process off; pid nginx.pid; events {}
@@ -159,7 +161,6 @@ def test_live_pauses_while_hidden_and_says_what_it_has_missed(tab: Tab, staging:
         tab.sees(".events tr", re.compile(r"^\d\d:.*seen"))
 
 
-@pytest.mark.extended
 def test_reverse_proxy_is_explained_or_passes_live_changes(
     tab: Tab, staging: Server, tmp_path: Path
 ) -> None:
@@ -184,7 +185,6 @@ def test_reverse_proxy_is_explained_or_passes_live_changes(
             expect(tab.page.locator(".alert")).to_have_css("opacity", "1")
 
 
-@pytest.mark.extended
 def test_revisions_beyond_a_double_stay_exact(tab: Tab, staging: Server, tmp_path: Path) -> None:
     stock, snapshot, data = require_stock_36(), str(tmp_path / "snapshot"), tmp_path / "data"
     bump = f"--bump-revision={2**60}", "--mark-compacted", f"--data-dir={data}"
@@ -215,7 +215,6 @@ def test_revisions_beyond_a_double_stay_exact(tab: Tab, staging: Server, tmp_pat
         tab.sees(".undo", f"--revision={revision + 1} ")
 
 
-@pytest.mark.extended
 def test_login_without_a_quorum_is_not_called_unreachable(tab: Tab) -> None:
     with start_cluster(
         ["stock3.6"] * 2, flags=["--bcrypt-cost=4", "--auth-token-ttl=1", "--log-level=debug"]

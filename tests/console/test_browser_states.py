@@ -19,6 +19,8 @@ from tests.support.cluster import start_cluster
 from tests.support.console.running import Console, start_console
 from tests.support.ops_cli import kvorum
 
+pytestmark = pytest.mark.extended
+
 __all__ = ["shared_tab", "tab"]  # fixtures
 
 VIEWS = {
@@ -73,7 +75,6 @@ async def add_users(client: Client) -> None:
     await client.auth.enable()
 
 
-@pytest.mark.extended
 @pytest.mark.parametrize("kind", ["kvorum", "stock3.6"])
 def test_every_view_shows_every_state(tab: Tab, kind: str, tmp_path: Path) -> None:
     with ExitStack() as stack:
@@ -182,7 +183,6 @@ def test_views_follow_a_revoke_and_a_grant(tab: Tab, kind: str) -> None:
         tab.sees(".events", "granted")
 
 
-@pytest.mark.extended
 def test_open_pages_notice_that_the_database_fills(tab: Tab) -> None:
     with ExitStack() as stack:
         flags = ["--quota-backend-bytes=5000000"]

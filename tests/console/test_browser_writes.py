@@ -16,6 +16,8 @@ from tests.support.console.tunnel import Tunnel
 from tests.support.params import extended
 from tests.support.stock import require_stock_36
 
+pytestmark = pytest.mark.extended
+
 __all__ = ["shared_tab", "tab"]  # fixtures
 
 

@@ -201,6 +201,7 @@ def errors_of(commands: dict[str, list[str]], endpoints: str) -> dict[str, str]:
     return errors
 
 
+@pytest.mark.extended
 def test_examples_print_usage_without_arguments() -> None:
     errors = errors_of({path.name: [] for path in EXAMPLES.glob("*.py")}, "")
     for name, told in errors.items():
@@ -208,6 +209,7 @@ def test_examples_print_usage_without_arguments() -> None:
         assert "Traceback" not in told
 
 
+@pytest.mark.extended
 def test_examples_use_endpoints_variable_and_fail_when_unreachable(tmp_path: Path) -> None:
     names = ("election.py", "list_and_watch.py", "lock.py", "watch.py")
     commands = {name: ["1"] for name in names} | {"backup.py": [str(tmp_path)]}

@@ -84,7 +84,7 @@ def test_wrong_output_exit_code_or_skipped_command_fails_a_runbook_test(
         run_first_command()
 
 
-@pytest.mark.slow
+@pytest.mark.extended
 @pytest.mark.parametrize("page", PROCEDURE_PAGES)
 def test_any_wrong_word_in_a_shown_output_fails(page: str) -> None:
     for step in steps_of((DOCS / page).read_text()):

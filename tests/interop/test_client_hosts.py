@@ -57,6 +57,7 @@ def wait_for_keys(etcd: Etcd, prefix: str, count: int) -> None:
     wait_until(lambda: len(etcd.get_prefix(prefix)) == count, f"not {count} {prefix}")
 
 
+@pytest.mark.extended
 @needs("gunicorn", "gevent")
 @pytest.mark.parametrize(
     ("flags", "workers_count", "waiters_count"),

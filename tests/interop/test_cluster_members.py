@@ -135,6 +135,7 @@ def normal(text: str, cluster: Cluster, values: dict[str, str]) -> str:
     return "\n".join(sorted(re.sub(r" +|[-+]{3,}", " ", line) for line in text.splitlines()))
 
 
+@pytest.mark.extended
 def test_member_commands_match_stock() -> None:
     with start_cluster(["stock3.5"] * 3) as stock, start_cluster(["kvorum3.5"] * 3) as ours:
         expected = run("stock3.5", stock)

@@ -40,6 +40,7 @@ def write_until(etcd: Etcd[str], is_done: Callable[[], bool]) -> int:
     return number
 
 
+@pytest.mark.extended
 @pytest.mark.parametrize(
     ("is_proxied", "outage_s"),
     [

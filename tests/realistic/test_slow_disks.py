@@ -15,6 +15,7 @@ from tests.support.waiting import TIMEOUT_S
 
 
 # Each batch of forwarded renewals takes a round trip, so many need a machine that keeps up.
+@pytest.mark.extended
 @pytest.mark.parametrize("forwarded", [RUNNING_MAX, extended(200)])
 def test_slow_leader_disk_fails_no_put_and_ends_only_unrenewed_leases(forwarded: int) -> None:
     # Not the fixture: its frequent Raft snapshots pause the writes, and what starves catches up.

@@ -133,6 +133,7 @@ def test_local_cluster_prints_usage_and_stops_on_sigint(tmp_path: Path) -> None:
     assert (tmp_path / "m1" / "member" / "wal").is_dir()
 
 
+@pytest.mark.extended
 def test_local_cluster_kills_restarts_and_replaces_members(
     tmp_path: Path,
 ) -> None:
@@ -163,6 +164,7 @@ def test_local_cluster_kills_restarts_and_replaces_members(
     assert not any(str(tmp_path) in command_line(pid) for pid in pids)
 
 
+@pytest.mark.extended
 def test_local_cluster_rejects_second_start_in_same_directory(tmp_path: Path) -> None:
     ports = [free_port() for _ in range(6)]
     with run_up(tmp_path, ports) as up:
@@ -200,6 +202,7 @@ def test_local_cluster_of_one_rejects_replace_and_stops(
         assert not is_healthy(port)
 
 
+@pytest.mark.extended
 def test_local_cluster_reports_missing_quorum(tmp_path: Path) -> None:
     ports = [free_port() for _ in range(6)]
     with run_up(tmp_path, ports) as up:
@@ -215,6 +218,7 @@ def test_local_cluster_reports_missing_quorum(tmp_path: Path) -> None:
         assert act(tmp_path, "restart", "2").startswith("m2 is serving again on ")
 
 
+@pytest.mark.extended
 def test_local_cluster_stops_on_sighup_and_reports_a_failed_start(tmp_path: Path) -> None:
     ports = [free_port() for _ in range(6)]
     with run_up(tmp_path, ports) as up:
@@ -232,6 +236,7 @@ def test_local_cluster_stops_on_sighup_and_reports_a_failed_start(tmp_path: Path
     assert not any(is_healthy(port) for port in ports[:3])
 
 
+@pytest.mark.extended
 def test_local_cluster_restarts_without_removed_member(tmp_path: Path) -> None:
     ports = [free_port() for _ in range(6)]
     with run_up(tmp_path, ports) as up:
@@ -250,6 +255,7 @@ def test_local_cluster_restarts_without_removed_member(tmp_path: Path) -> None:
         assert has(ports[2], b"without m3")
 
 
+@pytest.mark.extended
 def test_local_cluster_with_tls_requires_client_certificate(tmp_path: Path) -> None:
     ports = [free_port() for _ in range(6)]
     with run_up(tmp_path, ports, "--tls") as up:

@@ -270,6 +270,7 @@ def scene(request: pytest.FixtureRequest) -> Iterator[Scene]:
         yield Scene(cluster, stack.enter_context(Etcd(cluster.endpoints, timeout_s=10)), stack)
 
 
+@pytest.mark.extended
 @pytest.mark.parametrize(
     "name", [*DISTURBANCES, *(pytest.param(name, marks=pytest.mark.extended) for name in EXTENDED)]
 )

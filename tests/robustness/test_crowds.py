@@ -6,6 +6,8 @@ import socket
 from collections.abc import Iterator
 from pathlib import Path
 
+import pytest
+
 from kvorum.proto import rpc_pb2 as rpc
 from tests.robustness.raw_http2 import PREFIX, RawHttp2, grpc_frame
 from tests.support.calls import Calls
@@ -83,6 +85,7 @@ def wait_for_files(server: Server, at_least: int = 0, at_most: int = 1 << 30) ->
     )
 
 
+@pytest.mark.extended
 def test_idle_connections_do_not_block_new_clients() -> None:
     with open_file_limit(CONNECTIONS + OTHER_FILES) as limit, start_server() as server:
         count = min(CONNECTIONS, limit - OTHER_FILES)
@@ -152,6 +155,7 @@ def read_on(raw: RawHttp2, stream: int, last_revision: int) -> list[int]:
     return reader.revisions
 
 
+@pytest.mark.extended
 def test_stalled_watchers_use_bounded_memory_and_block_nobody() -> None:
     """100 watch streams with closed windows, 32 MB of events: memory stays bounded.
 

@@ -72,6 +72,7 @@ def given_up(clients: list[socket.socket]) -> int:
     return len(poll.poll(0))
 
 
+@pytest.mark.extended
 @pytest.mark.parametrize(
     "said", [pytest.param("nothing", marks=pytest.mark.extended), extended("half"), "hello"]
 )
@@ -133,6 +134,7 @@ async def put_p99_s(server: Server, tls: TlsOptions, goes_on: Callable[[], bool]
     return sorted(took_s)[len(took_s) * 99 // 100]
 
 
+@pytest.mark.extended
 @pytest.mark.parametrize(
     ("half_open", "without", "slower_max"),
     [(200, 50, None), pytest.param(1_000, 10_000, 3, marks=pytest.mark.soak)],

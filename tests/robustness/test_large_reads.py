@@ -116,6 +116,7 @@ def test_streamed_range_shows_one_revision_despite_writes_and_compactions() -> N
         writer.compact_call(compaction, timeout=DEADLINE_S)  # the read has released its revision
 
 
+@pytest.mark.extended
 def test_busy_connection_gets_every_page_and_every_put_acknowledged() -> None:
     with (
         start_server() as server,

@@ -298,6 +298,7 @@ def test_healthy_cluster_is_never_accused(tmp_path):
         check_healthy(draw_healthy(Random(seed)), tmp_path)
 
 
+@pytest.mark.extended
 @pytest.mark.parametrize(
     ("case", "text"),
     [

@@ -264,6 +264,7 @@ class Model:
         assert not [one for one in self.issued if not (one.is_revoked or responds(one.connection))]
 
 
+@pytest.mark.extended
 @rounds(1, 5)
 def test_pair_is_accepted_unless_a_revocation_covers_it_or_its_ca_was_removed(
     tmp_path: Path, count: int

@@ -73,6 +73,7 @@ def test_new_cluster_is_refused_while_any_cluster_of_the_store_encrypts(member, 
         assert back_up(restored, store).returncode == REFUSED
 
 
+@pytest.mark.extended
 def test_keep_bounds_the_store_of_a_cluster_that_rewrites_all_keys(member, store):
     with Calls(member.target) as calls:
         for _ in range(3):

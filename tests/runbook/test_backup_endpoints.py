@@ -147,6 +147,7 @@ def test_service_reports_a_failure_until_one_cluster_has_the_majority(tmp_path):
         wait_until(lambda: newest_of(str(store)) == revision, "the backup")
 
 
+@pytest.mark.extended
 @pytest.mark.parametrize("way", ["empty", extended("forced")])
 def test_service_returns_to_the_majority_after_only_another_cluster_responded(way, tmp_path):
     (store := tmp_path / "store").mkdir()
@@ -163,6 +164,7 @@ def test_service_returns_to_the_majority_after_only_another_cluster_responded(wa
             wait_until(lambda: newest_of(str(store)) == revision, "the majority's write")
 
 
+@pytest.mark.extended
 def test_service_leaves_a_copy_that_has_the_id_of_a_member(tmp_path):
     (store := tmp_path / "store").mkdir()
     with ExitStack() as stack:

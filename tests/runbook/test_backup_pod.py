@@ -46,6 +46,7 @@ def container_of(pod, root):
         yield process, lambda: run_program(*enter, *probe).returncode == 0
 
 
+@pytest.mark.extended
 @pytest.mark.parametrize("change", ["renewal", extended("rotation")])
 def test_container_restarts_on_replaced_tls_files_and_continues_its_store(change, tmp_path):
     if run_program("unshare", "--mount", "true").returncode:

@@ -161,6 +161,7 @@ def test_peer_tls_is_enabled_on_a_running_cluster(operator: Operator) -> None:
     operator.run()
 
 
+@pytest.mark.extended
 @pytest.mark.skipif(not all(map(shutil.which, TOOLS)), reason=f"one of {TOOLS} is missing")
 def test_T8_ca_rotation_rbac_and_curl_login(operator: Operator) -> None:
     secure_a_cluster(operator)

@@ -167,6 +167,7 @@ def test_defrag_skips_learner(kind: str) -> None:
         assert {one["name"]: one["outcome"] for one in told} == {"m1": "done", "m2": "skipped"}
 
 
+@pytest.mark.extended
 def test_defrag_can_be_killed_and_rerun() -> None:
     with start_cluster() as cluster:
         write_old_revisions(cluster)

@@ -69,6 +69,7 @@ def node(tmp_path: Path) -> Iterator[Node]:
         yield Node(cluster, tmp_path)
 
 
+@pytest.mark.extended
 def test_doctor_warns_until_migrate_has_told_kubeadm(node: Node) -> None:
     kubectl = Kubectl(node.bin, DOCUMENT, UID, events=["edit"])
     finding = node.doctor()
@@ -84,6 +85,7 @@ def test_doctor_warns_until_migrate_has_told_kubeadm(node: Node) -> None:
     assert node.doctor()["severity"] == "ok"
 
 
+@pytest.mark.extended
 def test_config_map_is_changed_only_with_consent(node: Node) -> None:
     kubectl = Kubectl(node.bin, DOCUMENT, UID)
     assert "--yes" in node.kvorum("migrate --local").stderr

@@ -33,6 +33,7 @@ def new_flags() -> list[str]:
     ]
 
 
+@pytest.mark.extended
 @pytest.mark.parametrize(
     "kinds", [extended(KINDS["ours"]), extended(KINDS["stock"]), KINDS["mixed"]], ids=KINDS
 )
@@ -126,6 +127,7 @@ def test_member_commands_with_auth_need_user(tmp_path: Path) -> None:
         run.wait_done()
 
 
+@pytest.mark.extended
 def test_member_add_works_with_tls(tmp_path: Path) -> None:
     ports = [free_port() for _ in range(4)]
     cluster = LocalCluster(

@@ -160,6 +160,7 @@ def lose_and_replace(cluster: Cluster, lost: int, living: list[int], name: str) 
     return start_added(cluster, printed, peer_port)
 
 
+@pytest.mark.extended
 def test_R5_rolling_replacement_loses_no_writes() -> None:
     """Every founder is lost once, the leader of the moment first; in the end all are new."""
     with (

@@ -224,6 +224,7 @@ def test_migrate_to_etcd_is_blocked_by_jwt_key_of_kvorum_only(method, text, tmp_
         assert (done.returncode, text in done.stderr) == (REFUSED, True), done.stderr
 
 
+@pytest.mark.extended
 @pytest.mark.parametrize("version", stock_versions("3.4", "3.5"))
 @pytest.mark.parametrize(
     ("flag", "text"),
@@ -336,6 +337,7 @@ def test_migrate_with_short_wait_warns_and_still_completes_the_rollback(tmp_path
             assert text in run.text
 
 
+@pytest.mark.extended
 @pytest.mark.parametrize(("old", "command"), [("stock3.4", "upgrade run"), ("stock3.5", "migrate")])
 def test_local_restart_rejects_binary_that_member_user_cannot_run(old, command, tmp_path):
     new = "/opt/kvorum/bin/etcd" if command == "migrate" else require_stock("3.5").etcd
@@ -353,6 +355,7 @@ def test_local_restart_rejects_binary_that_member_user_cannot_run(old, command, 
     assert "alive" in done.stdout.splitlines(), done.stdout
 
 
+@pytest.mark.extended
 def test_migrate_round_trip_works_with_systemd_unit(tmp_path):
     unit = tmp_path / "member.service"
     unit.write_text(

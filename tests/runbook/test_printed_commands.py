@@ -222,6 +222,7 @@ def test_advice_ends_a_corrupt_alarm_and_recovers_a_lost_quorum(tmp_path: Path) 
         run(filled(add, NAME="m4", URL="http://127.0.0.1:1") + " --dry-run", endpoint)
 
 
+@pytest.mark.extended
 def test_doctors_advice_replaces_promotes_and_removes_members(tmp_path: Path) -> None:
     quota = "--quota-backend-bytes=900000000"
     with (

@@ -127,6 +127,7 @@ def test_sftp_rejects_unknown_host_key_and_password(tmp_path: Path) -> None:
     assert "secret" not in done.stderr
 
 
+@pytest.mark.extended
 @pytest.mark.parametrize(
     "start_store",
     [

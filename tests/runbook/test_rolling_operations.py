@@ -208,6 +208,7 @@ def test_journal_does_not_take_a_recovery_for_a_loss(monkeypatch):
             assert (done.returncode, journal.path.exists()) == (DONE, False), done.stderr
 
 
+@pytest.mark.extended
 def test_long_history_of_stock_is_replayed_only_on_request_and_pages_stay_small():
     with subject_of(["stock3.6"], ["--quota-backend-bytes=36000000"]) as subject:
         (endpoint,) = subject.cluster.endpoints
@@ -328,6 +329,7 @@ sys.exit(run(sys.argv[2:]))
 """
 
 
+@pytest.mark.extended
 def test_local_runs_end_on_their_own_machines_and_take_turns():
     with subject_of(["stock3.6"] * 3, proxied=False) as subject, ExitStack() as stack:
         cluster = subject.cluster

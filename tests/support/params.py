@@ -4,7 +4,7 @@ from typing import Any
 
 import pytest
 
-from tests.support.tiers import STOCK_TIERS
+from tests.support.tiers import PARAMETER_TIERS
 
 
 def extended(*values: object, id: str | None = None) -> Any:
@@ -13,10 +13,10 @@ def extended(*values: object, id: str | None = None) -> Any:
 
 
 def stock_versions(*versions: str) -> list[Any]:
-    """Minor versions such as "3.4", each in the tier that has its stock binaries."""
+    """Minor versions such as "3.4", each in the tier of its stock version."""
     return [
         pytest.param(
-            version, id=f"stock{version}", marks=getattr(pytest.mark, STOCK_TIERS[version])
+            version, id=f"stock{version}", marks=getattr(pytest.mark, PARAMETER_TIERS[version])
         )
         for version in versions
     ]

@@ -4,7 +4,7 @@
 | --- | --- | --- |
 | fast | `make test` | Python and the `dev` extra |
 | integration | `.ci/run` | stock 3.5 and 3.6, Kubernetes, Debian packages, git history, root |
-| extended | `make test-all` | every stock version, third-party clients |
+| extended | `make test-all` | every stock version, third-party clients, a browser |
 | soak | `make soak` | time |
 | node | `make test-node` | root, qemu, time |
 
@@ -51,6 +51,9 @@ STOCK_TIERS = {
     "3.6": "integration",
     "3.7": "extended",
 }
+"""The lowest tier that has each stock version."""
+PARAMETER_TIERS = STOCK_TIERS | {"3.5": "extended", "3.5.1": "extended"}
+"""The tier of a case that names one. 3.5 stays in `.ci/run` where it is a test's only reference."""
 
 ALLOWED_SKIPS: dict[str, str] = {
     "this machine gives root no network namespaces with TUN devices": (
@@ -81,7 +84,7 @@ def tier_of(item: pytest.Item) -> str:
     for value in item.callspec.params.values() if hasattr(item, "callspec") else ():
         for kind in value if isinstance(value, tuple | list) else [value]:
             if isinstance(kind, str) and (stock := re.fullmatch(r"stock(3\.[\d.]+)", kind)):
-                tiers.append(STOCK_TIERS[stock[1]])
+                tiers.append(PARAMETER_TIERS[stock[1]])
     return max(tiers, key=TIERS.index)
 
 

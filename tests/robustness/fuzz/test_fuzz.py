@@ -25,6 +25,7 @@ INPUTS_PER_S_MIN = 20
 """Far below what any machine does; a run that is slower hangs."""
 
 
+@pytest.mark.extended
 @pytest.mark.parametrize("reader", [*TARGETS, *ASKED])
 def test_damaged_input_is_refused_with_a_reason(tmp_path: Path, reader: str) -> None:
     """In a process of its own, which has a limit to its memory."""

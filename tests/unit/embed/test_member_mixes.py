@@ -27,6 +27,7 @@ def in_its_tier(mix: Mix) -> Any:
     )
 
 
+@pytest.mark.extended
 @pytest.mark.parametrize("mix", list(map(in_its_tier, mixes(STEPS, KINDS))), ids=str)
 async def test_raft_log_suits_the_oldest_member(
     mix: Mix, tmp_path: Path, monkeypatch: pytest.MonkeyPatch

@@ -117,7 +117,7 @@ async def delete_all_and_compact(client, *, physical):
     await client.kv.compact(deleted.header.revision, physical=physical)
 
 
-@pytest.mark.slow
+@pytest.mark.extended
 @pytest.mark.parametrize("kind", REQUESTS)
 async def test_slow_readers_beyond_the_budget_all_get_their_response(member, client, begin, kind):
     reads, store = member.server.reads.long, member.server.state.store

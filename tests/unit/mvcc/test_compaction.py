@@ -103,7 +103,7 @@ def test_compaction_steps_interleave_with_writes(client: Client) -> None:
     assert len(client.rows()) == 10 + steps
 
 
-@pytest.mark.slow
+@pytest.mark.extended
 def test_large_compaction_passes_over_the_file_once() -> None:
     """A second pass would copy and pack every page again."""
     with member() as m:

@@ -146,7 +146,7 @@ def large_keyspace(shape: str, seed: int) -> list[bytes]:
     }[shape]()
 
 
-@pytest.mark.slow
+@pytest.mark.extended
 @pytest.mark.parametrize(
     ("shape", "samples"), [("nested", 3), ("flat", 0), ("binary", 0), ("skewed", 12)]
 )

@@ -260,6 +260,7 @@ def test_calls_over_http2_leave_no_cycle(servers: Servers, route: str, user: str
         interrupt_calls(servers, route, ANSWERED + UNANSWERED)
 
 
+@pytest.mark.extended
 @each_route
 def test_calls_with_workers_leave_no_cycle(servers: Servers, route: str) -> None:
     calls = [(name, request_of(name)) for name in sorted(WORKERS)]
@@ -271,6 +272,7 @@ def test_calls_with_workers_leave_no_cycle(servers: Servers, route: str) -> None
         complete_calls(servers, route, calls)
 
 
+@pytest.mark.extended
 @each_user
 def test_calls_over_http1_and_websocket_leave_no_cycle(servers: Servers, user: str) -> None:
     with no_cycles(servers, user):
@@ -347,6 +349,7 @@ def test_broken_peer_connections_leave_no_cycle(servers: Servers) -> None:
             wait_until(lambda: len(servers.leader._peer.connections) >= 2 and can_write())
 
 
+@pytest.mark.extended
 def test_calls_without_quorum_leave_no_cycle(
     tmp_path: Path, caplog: pytest.LogCaptureFixture
 ) -> None:

@@ -107,7 +107,7 @@ def test_longer_collections_are_rarer(
     assert len(pauses) == count
 
 
-@pytest.mark.slow
+@pytest.mark.extended
 @pytest.mark.parametrize(
     "line",
     [

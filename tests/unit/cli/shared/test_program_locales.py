@@ -95,7 +95,7 @@ def test_error_repeats_the_argument(program, env):
     assert 'unknown command "Zürich"'.encode() in run(script(program), "Zürich", env=env).stderr
 
 
-@pytest.mark.slow
+@pytest.mark.extended
 def test_member_and_its_workers_use_the_given_name_and_paths(env, tmp_path):
     data_dir, snapshot = (os.fsencode(tmp_path / name) + ODD for name in ("data", "snapshot"))
     variables = dict.fromkeys(("LANG", "LC_ALL", "LC_CTYPE"), "") | env

@@ -76,7 +76,7 @@ async def test_mixed_cluster_status_reports_dead_members() -> None:
             assert [one.name for one in view.members if one.status] == ["m1"]
 
 
-@pytest.mark.integration
+@pytest.mark.extended
 async def test_leader_changes_neither_look_like_lost_quorum_nor_hide_an_alarm() -> None:
     random = Random(SEED)
 

@@ -274,6 +274,7 @@ async def test_first_write_after_a_compaction_costs_no_second_read(monkeypatch, 
                 assert len(reads) == 1
 
 
+@pytest.mark.extended
 @pytest.mark.parametrize("is_removed", [False, True], ids=["stays", "removed"])
 @pytest.mark.parametrize("read", ["read_revision", "read_hash", "read_inventory"])
 async def test_comparison_after_a_step_ends_early_only_if_the_leaving_member_is_removed(

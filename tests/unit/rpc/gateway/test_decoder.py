@@ -53,7 +53,7 @@ async def in_short_turns[T](work: Awaitable[T]) -> T:
     return result
 
 
-@pytest.mark.slow
+@pytest.mark.extended
 @pytest.mark.parametrize(
     ("version", "path", "body", "status"),
     [

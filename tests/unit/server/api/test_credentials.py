@@ -261,7 +261,7 @@ async def member(tmp_path, monkeypatch):
         yield member
 
 
-@pytest.mark.slow
+@pytest.mark.extended
 @pytest.mark.parametrize("tokens", ["simple", "jwt"])
 async def test_waiting_calls_succeed_exactly_if_their_token_is_still_valid(
     tmp_path, monkeypatch, tokens

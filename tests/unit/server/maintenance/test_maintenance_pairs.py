@@ -7,7 +7,7 @@ history, of which a scattered quarter is live. An operation is held where it tak
 import asyncio
 from contextlib import asynccontextmanager
 from dataclasses import replace
-from itertools import product
+from itertools import pairwise, product
 
 import pytest
 
@@ -28,6 +28,7 @@ from kvorum.server.snapshots import sender
 from kvorum.server.workers.pool import wait_committed
 from kvorum.storage.bbolt import BoltFile
 from kvorum.storage.buckets import KEY
+from tests.support.params import extended
 from tests.support.server.members import ask, put, rows
 from tests.support.waiting import TIMEOUT_S, async_wait_until
 from tests.unit.server.memory_cluster import memory_cluster
@@ -43,6 +44,8 @@ OPTIONS = {
     "max_txn_ops": KEYS,
 }
 OPERATIONS = ("compaction", "defrag", "snapshot", "hash", "leader_snapshot", "nospace")
+RING = set(pairwise((*OPERATIONS, OPERATIONS[0])))
+"""Pairs in which each operation is once the first, and once the second."""
 WAITING = {
     "compaction": {"compaction", "defrag", "nospace"},
     "defrag": {"compaction", "defrag", "nospace"},
@@ -316,7 +319,10 @@ async def overlapped(scene, first, second, writes):
     "writes",
     [pytest.param(False, marks=pytest.mark.extended, id="idle"), pytest.param(True, id="writes")],
 )
-@pytest.mark.parametrize(("first", "second"), list(product(OPERATIONS, repeat=2)))
+@pytest.mark.parametrize(
+    ("first", "second"),
+    [pair if pair in RING else extended(*pair) for pair in product(OPERATIONS, repeat=2)],
+)
 async def test_pair_ends_like_the_two_in_sequence(tmp_path, first, second, writes):
     in_use = {}
     for run in (in_sequence, overlapped):

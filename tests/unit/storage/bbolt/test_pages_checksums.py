@@ -178,8 +178,8 @@ MUTATIONS = {
 }
 
 
+@pytest.mark.extended
 @pytest.mark.pure
-@pytest.mark.slow
 @pytest.mark.parametrize("reader", MUTATIONS)
 def test_damage_test_fails_for_a_reader_that_skips_the_check(tmp_path, monkeypatch, reader):
     for mutation in MUTATIONS[reader]:

@@ -66,7 +66,7 @@ def test_progress_bar_matches_stock(capfd: pytest.CaptureFixture[str]) -> None:
     assert drawn.endswith("s\n")
 
 
-@pytest.mark.slow
+@pytest.mark.extended
 def test_datascale_reports_memory_and_deletes_its_keys() -> None:
     with start_server() as server:
         ctl = [sys.executable, "-m", "kvorum.cli.etcdctl", f"--endpoints={server.target}"]
