@@ -32,6 +32,7 @@ from kvorum.raft import (
     MemoryStorage,
     RawNode,
     SnapshotTemporarilyUnavailableError,
+    StateRole,
 )
 from tests.scenarios import describe
 from tests.scenarios.script import Command
@@ -187,7 +188,10 @@ class Cluster:
             )
 
     def _status(self, command: Command) -> None:
-        for id_, progress in sorted(self.node(command.nodes[0]).raft.tracker.progress.items()):
+        raft = self.node(command.nodes[0]).raft
+        if raft.role is not StateRole.LEADER:
+            return
+        for id_, progress in sorted(raft.tracker.progress.items()):
             self.say(f"{id_}: {describe.progress(progress)}")
 
     def _raft_log(self, command: Command) -> None:
