@@ -3,17 +3,19 @@
 import asyncio
 from pathlib import Path
 
+import pytest
+
 from kvorum.client import Client
 from tests.compat.test_stored_data import covered_revision, kvorum_service, wait_while_running
 from tests.support.releases import TODAY, Release
 from tests.support.servers import free_port, start_server
 
+pytestmark = pytest.mark.extended
+
 PUTS = 500
 WATCH = """
 import asyncio, sys
 from kvorum.client import Client
-
-pytestmark = pytest.mark.extended
 
 async def main(endpoint, last):
     async with Client([endpoint]) as client:

@@ -14,11 +14,11 @@ from tests.support.examples import started
 from tests.support.releases import TODAY, Release
 from tests.support.servers import Server, free_port, start_server
 
+pytestmark = pytest.mark.extended
+
 # A fragment with a bare `await` continues a page that has a client, and a key to read.
 AROUND_FRAGMENT = """
 from kvorum.client import Client
-
-pytestmark = pytest.mark.extended
 
 async def main():
     async with Client(["127.0.0.1:2379"]) as client:

@@ -25,6 +25,8 @@ from tests.support.console.running import DEADLINE_S, Console, start_console
 from tests.support.ops_cli import kvorum
 from tests.support.waiting import wait_until
 
+pytestmark = pytest.mark.extended
+
 __all__ = ["audit", "shared_tab", "tab"]  # fixtures
 
 NAMES = {"stock": "stock etcd", "kvorum": "Kvorum"}
@@ -33,8 +35,6 @@ from itertools import accumulate, chain, repeat
 from kvorum.cli.kvorum import main
 from kvorum.console import observer
 from kvorum.ops.keys import throttle as t
-
-pytestmark = pytest.mark.extended
 t.BURST_KEYS, t.KEYS_PER_S, t.WRITES_PER_S, t.QUIET_S = 0, 0.001, 0, 1e9
 observer.unix_ms = accumulate(chain([10**12, 2000, 60_000], repeat(2000))).__next__
 raise SystemExit(main())

@@ -11,9 +11,9 @@ import pytest
 
 from kvorum.datadir.adoption import AdoptionOptions, adopt
 from kvorum.datadir.migrate import parse_target_version, prepare_for_stock
-from kvorum.datadir.wal_version import V3_4
 from kvorum.errors import ConfigError
 from kvorum.logs.logger import NO_LOG
+from kvorum.proto.capabilities import V3_4
 from kvorum.server.bootstrap import open_member
 from tests.support.clients import put_for_sure
 from tests.support.cluster import start_cluster

@@ -102,7 +102,6 @@ async def test_reserve_includes_the_writes_that_await_their_commit(disk: Path, i
             slow_disk.set()
 
 
-@pytest.mark.extended
 @pytest.mark.parametrize("kind", ["kvorum", "stock"])
 async def test_offline_copies_need_no_room_for_free_pages(disk: Path, kind: str) -> None:
     with start_server(kind, data_dir=disk / "data") as server:

@@ -301,7 +301,6 @@ def check(world):
             asyncio.run(Check(world, past, "" if past is world.past else backups[0].lineage).run())
 
 
-@pytest.mark.extended
 @pytest.mark.parametrize(("kind", "rounds"), [("stock3.6", 1), extended("kvorum", 4)])
 def test_keys_commands_give_the_models_answer_or_a_true_refusal(kind, rounds, tmp_path):
     for seed in seeds(rounds):

@@ -79,7 +79,6 @@ def check_nothing_lost(cluster: Cluster, writer: Writer) -> None:
     assert [writer.missing(target) for target in cluster.targets] == [set()] * 3
 
 
-@pytest.mark.extended
 def test_rolling_downgrade_to_stock_35_and_back_loses_no_writes(
     cluster: Cluster,
 ) -> None:

@@ -9,7 +9,6 @@ from tests.support.cluster import start_member
 from tests.support.ops_cli import DONE, REFUSED, answer_of, kvorum
 
 
-@pytest.mark.extended
 @pytest.mark.parametrize(
     "kind", [name + minor for name in ("kvorum", "stock") for minor in EMULATED_MINORS]
 )

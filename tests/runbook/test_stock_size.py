@@ -35,7 +35,6 @@ def fill(cluster, least, most, total_bytes):
     answer_of("defrag", at(cluster), "--cluster")
 
 
-@pytest.mark.extended
 @pytest.mark.parametrize(("least", "most"), [(2100, 2100), extended(1000, 3000)])
 def test_way_back_is_refused_with_the_size_that_stock_then_has(least, most):
     with start_cluster(["kvorum"], flags=FLAGS, env=NEW_PROCESS) as cluster:
@@ -66,7 +65,6 @@ def start_on_stock(cluster, index):
     cluster.restart(index)
 
 
-@pytest.mark.extended
 def test_way_back_is_open_for_a_large_file_that_would_not_grow():
     with start_cluster(["kvorum"], flags=FLAGS, env=NEW_PROCESS) as cluster:
         fill(cluster, 200, 200, 3_000_000)

@@ -4,7 +4,7 @@ from typing import Any
 
 import pytest
 
-from tests.support.tiers import PARAMETER_TIERS
+from tests.support.tiers import PARAMETER_TIERS, STOCK_TIERS
 
 
 def extended(*values: object, id: str | None = None) -> Any:
@@ -13,10 +13,9 @@ def extended(*values: object, id: str | None = None) -> Any:
 
 
 def stock_versions(*versions: str) -> list[Any]:
-    """Minor versions such as "3.4", each in the tier of its stock version."""
+    """Minor versions such as "3.4", each in its tier. Without 3.6, 3.5 is the reference."""
+    tiers = PARAMETER_TIERS if "3.6" in versions else STOCK_TIERS
     return [
-        pytest.param(
-            version, id=f"stock{version}", marks=getattr(pytest.mark, PARAMETER_TIERS[version])
-        )
+        pytest.param(version, id=f"stock{version}", marks=getattr(pytest.mark, tiers[version]))
         for version in versions
     ]

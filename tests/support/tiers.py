@@ -53,7 +53,7 @@ STOCK_TIERS = {
 }
 """The lowest tier that has each stock version."""
 PARAMETER_TIERS = STOCK_TIERS | {"3.5": "extended", "3.5.1": "extended"}
-"""The tier of a case that names one. 3.5 stays in `.ci/run` where it is a test's only reference."""
+"""The tier of a case that names one in its parameters."""
 
 ALLOWED_SKIPS: dict[str, str] = {
     "this machine gives root no network namespaces with TUN devices": (

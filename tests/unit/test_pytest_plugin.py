@@ -153,7 +153,6 @@ def test_registration_left_open_does_not_return(project: pytest.Pytester, versio
     project.runpytest_subprocess(*QUICK, *options, timeout=300).assert_outcomes(passed=3)
 
 
-@pytest.mark.extended
 def test_documented_examples_and_faults_pass_on_stock(pytester: pytest.Pytester) -> None:
     binary = f"--kvorum-etcd-binary={require_stock('3.6').etcd}"
     run(pytester, PAGE + FAULTS, binary).assert_outcomes(passed=9)
