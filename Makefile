@@ -327,13 +327,17 @@ $(NODE)/disk.img: .stock/3.6/.done .stock/kubernetes/.done .stock/crictl/.done \
 	.ci/packages node
 	$(BIN)/python -m tests.node.disk $@
 
+# The same for all programs, so that they share Go's cache. Go 1.27's new JSON decoder has other
+# error texts than the one in etcd's releases.
+GO_BUILD := CGO_ENABLED=0 GOEXPERIMENT=nojsonv2 go build -trimpath -gcflags=all=-dwarf=false -ldflags=-w
+
 .stock/bbolt/.done: $(wildcard tools/bbolt/*)
-	cd tools/bbolt && export CGO_ENABLED=0 && go build -trimpath -o ../../$(@D)/bin/turn . && \
-		go build -trimpath -o ../../$(@D)/bin/bbolt go.etcd.io/bbolt/cmd/bbolt
+	cd tools/bbolt && $(GO_BUILD) -o ../../$(@D)/bin/turn . && \
+		$(GO_BUILD) -o ../../$(@D)/bin/bbolt go.etcd.io/bbolt/cmd/bbolt
 	@touch $@
 
 .stock/crictl/.done: tools/crictl/go.mod tools/crictl/go.sum
-	cd $(<D) && CGO_ENABLED=0 go build -trimpath -o ../../$(@D)/bin/crictl sigs.k8s.io/cri-tools/cmd/crictl
+	cd $(<D) && $(GO_BUILD) -o ../../$(@D)/bin/crictl sigs.k8s.io/cri-tools/cmd/crictl
 	@touch $@
 
 # The package's entry points are Python wrappers that need PYTHONPATH, so link to the binaries.
@@ -346,13 +350,11 @@ $(STOCK)/.done: | $(VENV)/bin/python
 	$(STOCK)/bin/etcd --version
 	@touch $@
 
-# Go 1.27's new JSON decoder has other error texts than the one in etcd's releases.
-.stock/3.%/.done: export GOEXPERIMENT := nojsonv2
 .stock/3.%/.done: tools/stock3%/go.mod tools/stock3%/go.sum
 	rm -rf $(@D)
 	mkdir -p $(@D)/bin
 	cd $(<D) && for program in etcd=server etcdctl=etcdctl etcdutl=etcdutl; do \
-		CGO_ENABLED=0 go build -trimpath -o ../../$(@D)/bin/$${program%=*} \
+		$(GO_BUILD) -o ../../$(@D)/bin/$${program%=*} \
 			go.etcd.io/etcd/$${program#*=}/v3 || exit 1; done
 	$(@D)/bin/etcd --version
 	@touch $@

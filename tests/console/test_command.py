@@ -75,6 +75,7 @@ def test_stopping_ends_an_open_tail(server: Server) -> None:
         assert json.loads(response.read())["error"]["kind"] == "stopped"
 
 
+@pytest.mark.extended
 def test_installed_wheel_serves_its_pages(
     server: Server, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -27,6 +27,7 @@ def server() -> Iterator[Server]:
         yield running
 
 
+@pytest.mark.extended
 async def test_watch_example_survives_member_failures() -> None:
     with (
         start_cluster() as cluster,
@@ -87,6 +88,7 @@ def test_election_example_fails_over_when_leader_is_killed(server: Server) -> No
             assert two.line() == "two leads"
 
 
+@pytest.mark.extended
 def test_election_example_campaigns_again_after_a_loss(server: Server) -> None:
     with Etcd(server.target) as etcd:
         etcd.delete_prefix("elections/")
@@ -164,6 +166,7 @@ def restore(backup: Path, data_dir: Path) -> None:
     )
 
 
+@pytest.mark.extended
 async def test_backup_example_rotates_and_is_restorable(server: Server, tmp_path: Path) -> None:
     old = [tmp_path / f"etcd-20200101-{number:06}-0.db" for number in range(24)]
     for path in old:

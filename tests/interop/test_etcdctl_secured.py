@@ -149,6 +149,7 @@ def test_each_endpoint_is_verified_against_its_own_name(
         assert done.stdout == "k\nv\n", done.stderr
 
 
+@pytest.mark.extended
 @pytest.mark.parametrize("kind", KINDS)
 def test_make_mirror_logs_in_at_destination(kind: str) -> None:
     with start_member(kind) as source, server_with_users(kind) as theirs:
@@ -164,6 +165,7 @@ def test_make_mirror_logs_in_at_destination(kind: str) -> None:
             assert process.communicate()[1] == b""
 
 
+@pytest.mark.extended
 def test_make_mirror_uses_destination_certificates(certificates: Certificates) -> None:
     """Each side has another CA, so the files for the source do not open the destination."""
     other = certificates.other

@@ -22,7 +22,15 @@ from tests.support.params import extended
 from tests.support.servers import server_environment, start_server
 from tests.support.stock import require_stock_34, require_stock_35
 
-COSTLY = {"dead-endpoints", "globals", "roles", "users", "watch-interactive"}
+COSTLY = {
+    "authentication",
+    "dead-endpoints",
+    "endpoint",
+    "globals",
+    "roles",
+    "users",
+    "watch-interactive",
+}
 """Scripts that only the extended tier runs: most of their steps vary the syntax of others."""
 PATCHES = (b"3.5.37", b"3.5.0", b"3.4.23", b"3.4.33", b"3.4.0")
 """Versions of servers, which are shown with their minor alone."""

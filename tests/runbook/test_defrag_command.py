@@ -72,6 +72,7 @@ def test_T7_defrag_with_etcd_defrag_flags_works_under_load(kinds: Sequence[str])
         assert [one["outcome"] for one in again["members"]] == ["skipped"] * 3
 
 
+@pytest.mark.extended
 def test_defrag_auto_disalarm_allows_writes_again() -> None:
     with start_cluster(flags=[f"--quota-backend-bytes={QUOTA_BYTES}"]) as cluster:
         fill(cluster.members[0])

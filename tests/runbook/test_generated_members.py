@@ -182,6 +182,7 @@ def words_of(command: str, layout: Layout) -> list[str]:
 IN_EVERY_RUN = {("add", "pod", MTLS), ("scale", "command", CLIENTS_ONLY)}
 
 
+@pytest.mark.extended
 @pytest.mark.parametrize(
     ("command", "form", "layout"),
     [
@@ -199,6 +200,7 @@ def test_member_change(site: Site, command: str, form: str, layout: Layout) -> N
     site.assert_access(flags, MTLS if form == "pod" and layout.peer else layout)
 
 
+@pytest.mark.extended
 @pytest.mark.parametrize("layout", [MTLS, extended(PLAIN, id="plain")], ids=str)
 def test_local_cluster(site: Site, layout: Layout) -> None:
     ports = {"client_ports": [free_port()], "peer_ports": [free_port()]}
@@ -210,6 +212,7 @@ def test_local_cluster(site: Site, layout: Layout) -> None:
         site.assert_access(flags_of(cluster.members[0].command()), layout)
 
 
+@pytest.mark.extended
 @pytest.mark.parametrize(
     ("values", "layout"),
     [

@@ -289,6 +289,7 @@ def test_migrate_waits_for_manual_restart(tmp_path):
         run.wait_done()
 
 
+@pytest.mark.extended
 def test_migrate_round_trip_restores_static_pod_manifest(tmp_path):
     with local_cluster(["stock3.5"]) as cluster, background_runs(tmp_path) as begin:
         kubelet = Kubelet(cluster, "stock3.5", tmp_path)

@@ -112,6 +112,7 @@ def put(store: Store, name: str, content: bytes, folder: Path) -> None:
     store.put(name, folder / "source")
 
 
+@pytest.mark.extended
 def test_s3_listing_beyond_1000_objects_is_complete_despite_a_500(s3: FaultyS3) -> None:
     names = [f"a/{number:04}" for number in range(1100)] + ["ab/1", "owner"]
     for name in [*names, "", "a/", "a/x.part"]:
@@ -139,6 +140,7 @@ def test_s3_retries_each_kind_of_request_after_a_500(s3: FaultyS3, tmp_path: Pat
     assert (store.names(), s3.faults) == ([], [])
 
 
+@pytest.mark.extended
 def test_s3_retries_after_a_timeout(
     s3: FaultyS3, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -180,6 +182,7 @@ def test_s3_uploads_carry_only_the_checksum_that_every_server_takes(
         assert {one for one in names if "CHECKSUM" in one or "MD5" in one} == {"HTTP_CONTENT_MD5"}
 
 
+@pytest.mark.extended
 def test_s3_waits_long_but_not_for_ever_until_the_parts_are_joined(
     s3: FaultyS3, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -196,6 +199,7 @@ def test_s3_waits_long_but_not_for_ever_until_the_parts_are_joined(
     assert not s3.faults
 
 
+@pytest.mark.extended
 def test_s3_store_that_is_down_when_opened_recovers(
     s3: FaultyS3, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -209,6 +213,7 @@ def test_s3_store_that_is_down_when_opened_recovers(
     assert store.names("a") == ["a/file"]
 
 
+@pytest.mark.extended
 def test_s3_store_reads_its_credentials_again_after_a_failure(
     s3: FaultyS3, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -265,6 +270,7 @@ def test_s3_missing_bucket_is_not_an_empty_store(s3: FaultyS3) -> None:
             open_store("s3://missing/etcd").names(folder)
 
 
+@pytest.mark.extended
 def test_s3_multipart_upload_of_a_killed_writer_is_listed_and_aborted(s3: FaultyS3) -> None:
     import s3fs  # noqa: PLC0415 - an extra
 

@@ -215,6 +215,7 @@ def test_hooks_read_the_option_from_configure_on(
     project.runpytest(*QUICK, *options).assert_outcomes(passed=1)
 
 
+@pytest.mark.extended
 def test_session_server_keeps_its_keys_while_the_shared_member_is_reset(
     project: pytest.Pytester,
 ) -> None:

@@ -76,7 +76,7 @@ def test_long_range_equals_inline_range(
         assert answer(long_range(filled.store, request)) == apply_range(filled.store, request)
 
 
-@pytest.mark.slow
+@pytest.mark.extended
 @settings(max_examples=60, suppress_health_check=[HealthCheck.too_slow], deadline=None)
 @given(data=st.data())
 def test_long_range_is_isolated_from_concurrent_changes(data: st.DataObject) -> None:
