@@ -26,7 +26,10 @@ class MemberBounds:
         self._applied: list[tuple[float, int]] = []
         """Samples since its last fault."""
         self._transfers: list[list[float]] = []
-        """The start of each snapshot transfer, and the end of its claim on the log."""
+        """The start of each snapshot transfer, and the end of its claim on the log.
+
+        The end is on the member's monotonic clock, which stands still during a suspend.
+        """
         self._database_bytes = 0
         self._compaction: tuple[object, ...] = ()
         """The running compaction and its steps, one round ago."""
@@ -49,9 +52,9 @@ class MemberBounds:
         try:
             with self._retaining_log(index):
                 yield
-            release_s = min(RELEASE_S, retention.RELEASE_DELAY_S) / self._process.rate
+            release_s = min(RELEASE_S, retention.RELEASE_DELAY_S)
         finally:
-            claim[1] = self._kernel.now + release_s
+            claim[1] = self._process.monotonic() + release_s
 
     def _round(self) -> None:
         server, now_s = self._server, self._kernel.now
@@ -90,7 +93,8 @@ class MemberBounds:
         server, since_s = self._server, self._kernel.now - GRACE_S
         kept = server.options.snapshot_count + server.options.snapshot_catchup_entries
         first = server.node._storage.first_index()
-        self._transfers = [claim for claim in self._transfers if claim[1] > since_s]
+        released_s = self._process.monotonic() - GRACE_S * self._process.rate
+        self._transfers = [claim for claim in self._transfers if claim[1] > released_s]
         claimed_s = min([since_s, *(start_s - GRACE_S for start_s, _ in self._transfers)])
         self._check(first >= self._applied_at(claimed_s) - kept, f"the Raft log starts at {first}")
         room = max(retention.GROWTH_BYTES_MIN, self._database_bytes) // ENTRY_BYTES_MIN
