@@ -146,7 +146,10 @@ def test_key_change_of_all_members_loses_no_write_and_no_leader(tmp_path: Path, 
                 run_pki("revoke", *(old / f"{name}.crt" for name in names))
             replace_file(crl, (pki / "ca.crl").read_bytes())
             for member in cluster.members:
-                wait_until(lambda member=member: "of a revoked certificate" in member.log_text())
+                member.wait_log(f'"files":["{crl}"]')
+            # One end closes a connection, so the last member to load the list may have none left.
+            logs = [member.log_text for member in cluster.members]
+            wait_until(lambda: sum("of a revoked certificate" in log() for log in logs) >= 2)
             wait_for_writes()
         finally:
             is_over.set()
