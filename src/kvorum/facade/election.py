@@ -90,7 +90,7 @@ class AsyncElection(AsyncLock):
         From now on, the client waits at most 5 s in all for releases, revocations, updates of
         registrations and `close`.
         """
-        self._context.client._patience.on_stop()
+        self._context.client._patience.on_stop()  # starts those 5 s: an exit usually follows
         self._is_stopped = True
         self._stops.fire()
         for hold in tuple(self._holds):
