@@ -100,7 +100,7 @@ def test_every_view_shows_every_state(tab: Tab, kind: str, tmp_path: Path) -> No
         one_down = {"cluster": "2 of 3 healthy"}
         no_quorum = {"cluster": "1 of 3 reachable", "live": "Reconnecting", "backups": "unknown"}
         no_endpoint = one_down | {"live": "Reconnecting", "keys": "No endpoint of the console"}
-        full = {"cluster": "--auto-disalarm.*If the alarm stays", "space": r"file: [\d.]+ MB"}
+        full = {"cluster": "--auto-disalarm.*If the alarm stays", "space": "quota of 3 MB"}
         retry = {"space": "Measured|Try again"}  # a failed measurement waits for the user
         states = [
             State("killed", lambda: cluster.kill(2), "2 of 3", one_down),
@@ -123,7 +123,7 @@ def test_every_view_shows_every_state(tab: Tab, kind: str, tmp_path: Path) -> No
                 {"keys": "The request failed", "space": "Measured|The request failed"},
             ),
             State("quorum", lambda: restart(1, 2), "Healthy", retry, WORKING),
-            State("full", fill, "Alarm: NOSPACE", full),
+            State("full", fill, "Alarm: NOSPACE", full, {"space": r"file: [\d.]+ MB"}),
         ]
         tab.open(console, "backups")
         tab.set_hidden(True)  # a browser has six connections to the console
