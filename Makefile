@@ -203,7 +203,7 @@ publish: .stock/helm/.done  ## push the images in dist/ and the chart to REGISTR
 
 ##@ Benchmarks
 
-figures: $(VENV)/.interop .stock/3.6/.done $(ARCHIVE)  ## measure the published figures, and rewrite their tables (40 minutes; RUNS=, ROUNDS=, PREVIOUS=PATH/etcd)
+figures: $(VENV)/.interop .stock/3.6/.done $(ARCHIVE)  ## measure the published figures, and rewrite their tables (an hour; RUNS=, ROUNDS=, PREVIOUS=PATH/etcd)
 	rm -rf build/archive && mkdir build/archive
 	tar -xzf $(ARCHIVE) -C build/archive --strip-components=1
 	$(BIN)/python -m bench.figures --archive=build/archive/etcd $(if $(PREVIOUS),--previous="$(PREVIOUS)") $(if $(ROUNDS),--rounds=$(ROUNDS)) $(RUNS)
