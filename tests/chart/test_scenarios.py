@@ -67,6 +67,7 @@ def operator(kubelet, request):
     assert not [pod.name for pod in operator.pods if PASSWORD in pod.log or "Traceback" in pod.log]
 
 
+@pytest.mark.extended
 def test_install_and_replace_a_lost_volume(operator):
     operator.follow("Install")
     operator.follow("Connect")

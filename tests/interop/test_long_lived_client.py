@@ -116,7 +116,7 @@ def wait_tokens_expired(cluster: Cluster) -> None:
 @pytest.mark.parametrize(
     ("kind", "tokens", "routes"),
     [
-        pytest.param("kvorum3.5", "jwt", ROUTES[:2], id="quick"),
+        extended("kvorum3.5", "jwt", ROUTES[:2], id="quick"),
         *(
             extended(maker + version, tokens, ROUTES, id=f"{maker}{version}-{tokens}")
             for version in ("3.5", "3.6", "3.7")

@@ -27,6 +27,7 @@ COSTLY = {
     "dead-endpoints",
     "endpoint",
     "globals",
+    "lease",
     "roles",
     "users",
     "watch-interactive",

@@ -35,7 +35,6 @@ from tests.support.backups import backup_service
 from tests.support.cluster import start_member
 from tests.support.contents import contents_of
 from tests.support.ops_cli import DONE, answer_of, kvorum
-from tests.support.params import extended
 from tests.support.random_requests import Connection
 from tests.support.seeds import SEED, seeds
 from tests.support.waiting import wait_until
@@ -484,9 +483,8 @@ def run(seed, kind, folder, actions=()):
         assert world.counts["restores"] > STEPS
 
 
-@pytest.mark.parametrize(
-    "kind", [pytest.param("stock3.5", marks=pytest.mark.extended), extended("stock3.6"), "kvorum"]
-)
+@pytest.mark.extended
+@pytest.mark.parametrize("kind", ["stock3.5", "stock3.6", "kvorum"])
 def test_every_restore_equals_the_model_or_fails(kind, tmp_path):
     for seed in seeds(1):
         (folder := tmp_path / str(seed)).mkdir()

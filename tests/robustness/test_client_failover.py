@@ -295,6 +295,7 @@ async def test_watch_resumes_after_compaction_unless_its_revision_is_compacted(
         assert revisions[-1] == newest
 
 
+@pytest.mark.extended
 async def test_keep_alive_survives_repeated_leader_crashes(either: Cluster) -> None:
     """Short enough to end within an election, if its time went on there."""
     async with Client(either.targets) as client:

@@ -20,6 +20,7 @@ from tests.support.waiting import wait_until
 INIT = ("sh", "-c", '"$@" & while :; do sleep 1000; done', "init")
 
 
+@pytest.mark.extended
 def test_clusters_page(operator: Operator) -> None:
     cluster = operator.cluster
     operator.open("operate/bootstrap.md", "Bootstrap a cluster")
@@ -131,6 +132,7 @@ def test_migrating_page(operator: Operator) -> None:
         assert calls.get(b"greeting").kvs[0].value == b"hello"
 
 
+@pytest.mark.extended
 def test_upgrading_page(operator: Operator) -> None:
     cluster = operator.cluster
     operator.start_cluster("kvorum3.5")

@@ -121,6 +121,7 @@ def test_local_upgrade_kill_leaves_no_member_stopped(kinds: list[str], tmp_path:
         assert not writer.missing(cluster.targets[0])
 
 
+@pytest.mark.extended
 @pytest.mark.parametrize(
     ("kind", "starts"),
     [
@@ -148,6 +149,7 @@ def test_local_upgrade_rewrites_static_pod_manifest(
         assert run.wait_for_output("m1 runs 3.5" if starts else "It was rolled back"), run.text
 
 
+@pytest.mark.extended
 @pytest.mark.parametrize(
     "kind", ["stock3.4", "kvorum", pytest.param("broken", marks=pytest.mark.soak)]
 )

@@ -52,7 +52,7 @@ def random_keys(random):
     return keys
 
 
-@pytest.mark.integration
+@pytest.mark.extended
 def test_go_sorted_orders_ties_as_go_does(tmp_path):
     if shutil.which("go") is None:
         pytest.skip("no Go")

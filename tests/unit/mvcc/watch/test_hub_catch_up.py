@@ -11,7 +11,7 @@ import pytest
 from kvorum.mvcc.watch.interfaces import WatchLimits
 from kvorum.proto.ranges import prefix_range
 from kvorum.proto.rpc_pb2 import WatchRequest
-from tests.support.rounds import slow
+from tests.support.params import extended
 from tests.support.seeds import SEED
 from tests.unit.mvcc.watch.hubs import Client, Member, member
 
@@ -105,7 +105,7 @@ def has_caught_up(client: Client) -> Callable[[], bool]:
     return lambda: any(response.watch_id == -1 for response in client.responses)
 
 
-@pytest.fixture(params=["large values", *slow("small values")])
+@pytest.fixture(params=["large values", extended("small values")])
 def run(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) -> Iterator[Run]:
     with member(ONLY_SWEEPS) as m:
         run = Run(m, SHAPES[request.param])
