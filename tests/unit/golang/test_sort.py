@@ -67,7 +67,7 @@ def test_go_sorted_orders_ties_as_go_does(tmp_path):
             "main.go",
             input=json.dumps(lists),
             cwd=tmp_path,
-            env={"CGO_ENABLED": "0"},  # shares the build cache of stock 3.6
+            env={"CGO_ENABLED": "0"},
             check=True,
         )
         for given, expected in zip(lists, json.loads(done.stdout), strict=True):
