@@ -163,6 +163,7 @@ class _Worker:
         self._loop = asyncio.get_running_loop()
         self._idle_timer: asyncio.TimerHandle | None = None
         self._is_over = asyncio.Event()
+        self._socket_lock = asyncio.Lock()
         # A task, so that the process also ends when the loop shuts down.
         self._owner = asyncio.create_task(self._end_when_over(), name="kvorum-json-worker")
 
@@ -174,9 +175,10 @@ class _Worker:
         if self._idle_timer is not None:
             self._idle_timer.cancel()
         try:
-            await self._loop.sock_sendall(self._socket, pickle.dumps(arguments))
-            size = int.from_bytes(await self._receive(_LENGTH_BYTES))
-            result = pickle.loads(await self._receive(size))
+            async with self._socket_lock:
+                await self._loop.sock_sendall(self._socket, pickle.dumps(arguments))
+                size = int.from_bytes(await self._receive(_LENGTH_BYTES))
+                result = pickle.loads(await self._receive(size))
         except BaseException:
             self._is_over.set()  # its response would go to the next caller
             raise
@@ -209,6 +211,9 @@ class _Worker:
             self._process.kill()
             try:
                 await asyncio.to_thread(self._process.wait)
+                # A call must first see the end of the stream: closing the socket would not wake it.
+                async with self._socket_lock:
+                    pass
             finally:
                 self._socket.close()
 

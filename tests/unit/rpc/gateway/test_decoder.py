@@ -171,6 +171,11 @@ async def test_worker_outlives_cancelled_callers_unless_it_hangs(
     first.send_signal(signal.SIGCONT)
     assert await worker_that_decodes() is first
 
+    async def already_done(work):
+        """Like `to_thread` on a busy machine: the thread ends first, so the loop gets no turn."""
+        return work()
+
+    monkeypatch.setattr(asyncio, "to_thread", already_done)
     monkeypatch.setattr(decoder, "WORKER_IDLE_S", 0)
     first.send_signal(signal.SIGSTOP)
     await give_up()
