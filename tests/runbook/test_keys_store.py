@@ -200,8 +200,11 @@ def test_damaged_file_is_refused_with_the_nearest_point_that_works(site, tmp_pat
     file.write_bytes(site.snapshot.read_bytes()[:-32])
     assert "--skip-check=checksum" in site.refusal("undelete", "/a/1", store=file)
     assert site.restored("/a/1", "--skip-check=checksum", store=file) == [3]
-    packed = kvorum("keys", "undelete", "/a/1", *site.flags(next(site.store.glob("*/full.*"))))
-    assert (packed.returncode, "an encrypted file" in packed.stderr) == (WRONG_USE, True)
+    encrypted = next(site.store.glob("*/full.*")).read_bytes()
+    for size in (512, 512 + 32):  # the second is also the size of a snapshot with its SHA-256
+        file.write_bytes(encrypted[:size])
+        packed = kvorum("keys", "undelete", "/a/1", *site.flags(file))
+        assert (packed.returncode, "an encrypted file" in packed.stderr) == (WRONG_USE, True)
 
 
 def test_no_decrypted_byte_is_in_a_file_or_behind_a_port_even_after_a_kill(site, tmp_path):

@@ -1,6 +1,7 @@
 """What a restore and an undo both ask of a backup: the revision at a time, and a file's checks."""
 
 from collections.abc import Callable
+from contextlib import suppress
 from pathlib import Path
 
 from kvorum.datadir.incremental import Readable, revision_at, unobserved_since
@@ -42,6 +43,7 @@ def verify_file(path: Path, checks: Checks, instead: str) -> bool:
 
     Raises:
         RefusedError: it has none, and the operator has not skipped that check.
+        ConfigError: it is not a database.
         CorruptionError: it is damaged.
     """
     check_readable(path)
@@ -51,6 +53,9 @@ def verify_file(path: Path, checks: Checks, instead: str) -> bool:
             try:
                 checksum.check()
             except ConfigError:
+                # `has_hash` goes by the size alone, so the file may be of another format.
+                with suppress(CorruptionError):
+                    open_input(path).close()
                 problems = ["the file is damaged (SHA-256 mismatch)"]
     else:
         with open_input(path) as database:
