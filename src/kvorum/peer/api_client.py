@@ -102,7 +102,7 @@ class HttpPeerApiClient:
         return _object((await self._request(urls, "GET", "/members/hashkv", body)).body)
 
     async def lease_renew(self, urls: Sequence[str], lease_id: int) -> int:
-        """Renew a lease on the leader. Returns the TTL in seconds."""
+        """Renew a lease on the leader, in a batch (`renewals`) or else singly. Returns its TTL."""
         if urls != self._leader_urls:
             self._leader_urls, self._batcher = urls, RenewalBatcher()
         ttl_s = await self._batcher.renew(lease_id, partial(self._post_batch, urls))
@@ -158,7 +158,7 @@ class HttpPeerApiClient:
         kind: str = "",
         token: str = "",
     ) -> PeerResponse:
-        """Send a request to each URL until one responds. A `kind` names its connection pool."""
+        """Try each URL until one responds. `kind` names the pool; with "" none is used."""
         headers = [
             ("X-Etcd-Cluster-ID", f"{self._options.cluster_id:x}"),
             ("Content-Type", "application/protobuf"),

@@ -158,6 +158,7 @@ class SnapshotBody:
         # Otherwise it is complete, and is kept even if the sender never learns that.
 
     def _end_round(self) -> None:
+        """Count a timer round without data. After `IDLE_ROUNDS` in a row, reject the snapshot."""
         if self._quiet_rounds == IDLE_ROUNDS:
             self._refuse(500, f"failed to save KV snapshot (no bytes for {self._idle_s_max:g} s)")
             return

@@ -29,7 +29,7 @@ NOT_FOUND: Final = reject(404, "404 page not found")
 
 
 def version_in(request: HttpRequest, name: bytes) -> Version:
-    """Parse the version in a header."""
+    """Parse the version in the header `name`; `UNKNOWN_VERSION` if it is missing or invalid."""
     try:
         return parse_version(request.header(name))
     except ConfigError:

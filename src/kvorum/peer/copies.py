@@ -134,6 +134,7 @@ class CopyInbox:
         return request.path == COPY_PATH
 
     def open(self, request: HttpRequest, exchange: Exchange) -> Receiver:
+        """Serve `COPY_PATH`: a GET only checks the token, and a POST brings the copy."""
         awaited, token = self._awaited, request.header(_TOKEN.lower().encode())
         if awaited is None or not hmac.compare_digest(token.encode(), awaited.token.encode()):
             return FixedReceiver(reject(403, "no such copy was asked for"), exchange)
@@ -199,7 +200,7 @@ class CopySender:
 
     @contextmanager
     def _asked_by(self, member_id: int) -> Iterator[None]:
-        """Bound the waiting requests by the number of members."""
+        """Allow each member one request at a time, which bounds those that wait."""
         if member_id in self._asking:
             raise CopyRefusedError("it is still busy with an earlier request of this member")
         self._asking.append(member_id)

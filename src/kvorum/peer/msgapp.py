@@ -41,7 +41,6 @@ class MsgAppEncoder:
         self._index = 0
 
     def encode(self, message: Message) -> bytes:
-        """Encode one MsgApp."""
         assert message.type == _APP, message
         entries = message.entries
         follows = self._index == message.index
@@ -125,6 +124,7 @@ class MsgAppDecoder:
         return message
 
     def _continued(self) -> Message | None:
+        """Decode a message of form 1. If it is incomplete, keep what was read and return None."""
         buffer, entries = self._buffer, self._entries
         count = self._count = buffer.number() if self._count is None else self._count
         if count is None:

@@ -176,7 +176,10 @@ class Peer(Remote):
                 )
 
     def _streams_changed(self) -> None:
-        """Only the streams decide. A POST from before they came up may fail long after it."""
+        """Mark the peer active while both streams are up, and inactive otherwise.
+
+        A failed POST does not count: one from before they came up may fail long after that.
+        """
         self._logged_ignored.clear()
         if not all(reader.is_up for reader in self._readers):
             self._set_inactive()

@@ -88,7 +88,6 @@ class StreamWriter:
             self._closed(self)
 
     def flush(self) -> None:
-        """Write the buffered messages."""
         if self._output:
             data = b"".join(self._output)
             self._output.clear()

@@ -269,7 +269,6 @@ class Raft:
         self.lead = lead
 
     def cast_vote(self, candidate_id: int) -> None:
-        """Record this term's vote."""
         assert self.vote in {NO_MEMBER, candidate_id}, self.vote  # R1
         self.vote = candidate_id
         self.election_elapsed = 0

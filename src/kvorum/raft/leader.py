@@ -276,6 +276,7 @@ def _on_read(raft: Raft, message: Message) -> None:
 
 
 def _admit_read(raft: Raft, message: Message) -> None:
+    """Answer a MsgReadIndex at once if leadership is certain, or else after a heartbeat round."""
     index = read_index_now(raft)
     # A follower's term in `log_term` counts as its heartbeat response; see `readonly`.
     if index is None and message.log_term == raft.term:

@@ -52,7 +52,6 @@ class Configuration:
 
     @property
     def members(self) -> frozenset[int]:
-        """All voters and learners."""
         return self.all_voters | self.learners
 
     def committed(self, acked: Mapping[int, int]) -> int:

@@ -80,7 +80,6 @@ class Progress:
 
     @property
     def paused(self) -> bool:
-        """Whether sending is paused."""
         return self.waiting or self.state is ProgressState.SNAPSHOT
 
     def resume(self) -> None:

@@ -86,13 +86,11 @@ class RawNode:
 
     @property
     def committed(self) -> int:
-        """The commit index."""
         return self.raft.log.committed
 
     # -- input -------------------------------------------------------------------------------
 
     def tick(self) -> None:
-        """Advance the logical clock by one tick."""
         self.raft.tick()
 
     def campaign(self) -> None:
@@ -341,7 +339,7 @@ class RawNode:
         return self._soft_state
 
     def _add_storage_messages(self, ready: Ready, held: list[Message]) -> None:
-        """Add the messages to the local threads. `held` become the append's responses."""
+        """Add the messages to the local threads. `held` are sent once the append is durable."""
         append = ready.entries or ready.hard_state or ready.snapshot or held
         if append:
             hard_state = ready.hard_state or _NO_HARD_STATE
@@ -373,7 +371,7 @@ class RawNode:
             )
 
     def _hold_until_advance(self, ready: Ready, held: list[Message]) -> None:
-        """Send `held`, except messages to this member, which wait for `advance`."""
+        """Add `held`, which depend on the write, to `ready`. This member's own await `advance`."""
         own = self._on_advance
         for message in held:
             (own if message.to == self.raft.id else ready.messages).append(message)

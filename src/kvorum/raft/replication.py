@@ -148,7 +148,7 @@ def note_match(raft: Raft, message: Message, progress: Progress) -> bool:
 
 
 def send_rest(raft: Raft, to: int, progress: Progress) -> None:
-    """Fill the freed window: a newer commit index first, then entries while they fit."""
+    """After an acknowledgment, send any newer commit index, then the entries that fit."""
     if progress.can_learn_commit(raft.log.committed):
         send_append(raft, to, progress)
     while send_append(raft, to, progress, if_empty=False):

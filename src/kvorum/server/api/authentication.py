@@ -29,7 +29,8 @@ class Authenticator:
 
     async def wait_linearizable(self) -> None:
         if self._parts.node.is_withdrawn:
-            # It cannot learn of the login. Waiting would keep a lease's client from other members.
+            # A stalled disk took it out of Raft (`disk_monitor`), so it cannot learn of the login.
+            # Waiting would keep a lease's client from other members.
             raise NoLeaderError
         await self._parts.reads.wait_linearizable()
 

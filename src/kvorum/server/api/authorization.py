@@ -184,7 +184,7 @@ class CallerAccess:
     def without_token(self) -> Access:
         return CallerAccess(self._parts, partial(Caller, self.user_name()))
 
-    # The gate: see `AuthGate`.
+    # The gate: see `AuthGate`. `rbac_policy.Rule` explains the flags of a rule.
 
     def guarded(self, path: str, method: Callable[..., Any]) -> Callable[..., Any]:
         if rule_of(path).is_rechecked:
@@ -229,7 +229,7 @@ class CallerAccess:
         return not (rule.is_linearizable or (rule.catches_up and self._may_lag(request)))
 
     def _may_lag(self, request: Any) -> bool:
-        """Return whether an acknowledged grant may not have been applied here yet."""
+        """Return whether to catch up first, because a granted permission may be unapplied here."""
         parts = self._parts
         if getattr(request, "serializable", False) or not parts.node.leader_id():
             return False

@@ -69,7 +69,7 @@ class CopyApi:
             type=MessageType.SNAP,
             to=member_id,
             from_=self._state.member_id,
-            snapshot=Snapshot(None, SnapshotMetadata(ConfState(), 0, 0)),
+            snapshot=Snapshot(None, SnapshotMetadata(ConfState(), 0, 0)),  # filled in below
         )
         async with self._raft.snapshot_bytes(message) as database:
             self._check_sound()

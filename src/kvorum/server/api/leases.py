@@ -86,7 +86,7 @@ class LeasesApi:
             life = await self._leader_forwarder.lease_time_to_live(lease_id, with_keys=with_keys)
             if self._state.auth.enabled and not self._access.is_open:
                 # The users and tokens that authorize the response must be as new as it is.
-                if self._node.is_withdrawn:
+                if self._node.is_withdrawn:  # out of Raft (`disk_monitor`), so it cannot catch up
                     raise NoLeaderError
                 await self._reads.wait_linearizable()
             return life

@@ -1,4 +1,4 @@
-"""The in-process client that locks and elections run on. Its requests pass the gate too."""
+"""The in-process client of locks and elections. Its requests pass `authorization` too."""
 
 from kvorum.proto.rpc_pb2 import RangeRequest
 from kvorum.server.api.rbac_policy import DELETE_RANGE, LEASE_GRANT, LEASE_REVOKE, RANGE, TXN

@@ -123,7 +123,8 @@ class MaintenanceApi:
 
     async def check_read(self, *, linearizable: bool) -> None:
         """Read the index and the database for a health check. Only an error matters."""
-        # An embedded member outlives its fatal error. One that keeps the last copy must stay live.
+        # An embedded member outlives its fatal error. A stopped node alone does not fail liveness:
+        # an only member that has lost its files stays up, so that its data can be saved.
         if self._is_stopping() or self._has_failed():
             raise StoppedError
         if linearizable:

@@ -40,7 +40,7 @@ class PeerApi:
     async def promote(self, member_id: int, token: bytes | None) -> None:
         api, callers = self._api, self._callers
         if self._state.auth.enabled:
-            if callers.is_to_come(token):
+            if callers.is_to_come(token):  # its login may not be applied here yet
                 await api.wait_linearizable()
             api = callers.api(lambda: callers.caller(token, b""), token)
             api.access.check(MEMBER_PROMOTE, None)

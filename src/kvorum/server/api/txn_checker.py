@@ -1,4 +1,7 @@
-"""Runs the checks of a writing transaction that can take long, without blocking the event loop."""
+"""Runs the checks of a writing transaction that can take long, without blocking the event loop.
+
+`lookups` are its reads. A *dry run* adds up their cost in steps (`mvcc.txn_limits`).
+"""
 
 from collections.abc import Callable, Sequence
 from contextlib import closing

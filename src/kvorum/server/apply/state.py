@@ -222,7 +222,7 @@ class State:
         )
 
     def add_token(self, user: bytes, letters: bytes) -> bytes:
-        """Register a replicated simple token and return its full form."""
+        """Register a simple token's random part, and return the token: `<letters>.<index>`."""
         self.tokens.add(letters, user)
         # The index suffix must match stock's, whose members check it.
         index = self.applied.in_progress - (self._options.version >= TOKEN_INDEX_BEFORE_SINCE)
@@ -316,7 +316,7 @@ class State:
         self.schedule_compaction_step(self.compaction_pace.take_turn())
 
     def _compacted(self, compaction: Compaction) -> None:
-        """Log a finished compaction as the emulated version does."""
+        """Log a finished compaction as the emulated version does. `made` is its hash, if any."""
         fields: dict[str, Any] = {
             "compact_revision": compaction.revision,
             "took": duration_text(compaction.took_s),
@@ -355,7 +355,7 @@ class State:
         self.v2.check()
 
     def version_changed(self, old: Version | None, version: Version) -> None:
-        """Update the storage version after the cluster version has changed."""
+        """Follow a new cluster version: update the storage version, and prepare a downgrade."""
         self.auth.version_changed()
         self.on_version_changed()
         self.proposals.limit_to(self.usable_version)

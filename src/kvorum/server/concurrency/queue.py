@@ -136,7 +136,7 @@ class Queue:
             self._stream = None
 
     def send(self, message: bytes) -> bool:
-        """Handle a watch response."""
+        """Update the queue from a watch response. Always returns True: no backpressure."""
         response = WatchResponse.FromString(message)
         if response.canceled:
             # The watch was compacted. Restart later: a sink must not reenter the hub.

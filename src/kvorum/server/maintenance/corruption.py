@@ -256,7 +256,7 @@ class CorruptionChecker:
 
 
 def _contradiction(theirs: PeerHash, first: Hashed, again: Hashed, newest: int) -> str | None:
-    """Return how a peer's response contradicts the leader's data, or None."""
+    """Return how a peer contradicts the leader's hashes before and after asking it, or None."""
     if theirs.newest > newest:
         return "revision from follower must be less than or equal to leader's"
     if theirs.compact_revision > again.compact_revision:

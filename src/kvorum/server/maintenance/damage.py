@@ -68,7 +68,7 @@ class Damage:
         return {}
 
     def end(self) -> None:
-        """Take note of a clean scrub, or of a new database."""
+        """Clear the damage, after a full check (`scrubber`) found none, or with a new database."""
         if self.is_known:
             self._log.info("the database is no longer damaged")
         self._logged.clear()

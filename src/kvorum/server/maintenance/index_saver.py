@@ -9,6 +9,7 @@ Crash safety needs this order:
     2. commit the file's mark, in the database's stamp
     3. rename the file
 
+The *mark* is the file's random ID, and the *stamp* a few spare bytes in the database's meta page.
 Until step 3 the old file is valid, since the stamp also keeps the mark before.
 """
 
@@ -79,7 +80,6 @@ class IndexSaver:
         """The backend's row count at the last save, lowered by compactions."""
 
     def round(self) -> None:
-        """Start a save if one is due."""
         if self._task is None and self._is_due() and monotonic_s() >= self._rests_until_s:
             self._task = asyncio.ensure_future(self._run())
 
@@ -184,7 +184,7 @@ class IndexSaver:
         )
 
     async def _write(self, saving: Saving, work: Path) -> None:
-        """Write the file. It stays incomplete if a snapshot or a compaction voids `saving`."""
+        """Write the file. It stays incomplete if a snapshot or a compaction takes its rows away."""
         with ExitStack() as stack:
             # The thread would create the file even after a cancellation.
             creating = asyncio.to_thread(

@@ -48,7 +48,7 @@ class KeyHashes:
         """Return the KV hash at a revision (0: current).
 
         For a compacted revision this is the compaction's hash, which peers compare with theirs.
-        The first such request may find none, and is answered as after a restart.
+        Recording those may start only with this request, which then finds none, as after a restart.
 
         Raises:
             CompactedError, FutureRevisionError

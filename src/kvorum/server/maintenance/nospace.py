@@ -105,7 +105,7 @@ class NospaceRecovery:
             self._log_once(f"the cluster rejects proposals: {error}", _BY_HAND)
 
     async def _next_step(self, reported: Mapping[Member, DatabaseState | None]) -> None:
-        """Take the next step that the sizes call for."""
+        """Take step 2, 3 or 4, as the sizes call for. A stock member has reported None."""
         states = {member: state for member, state in reported.items() if state is not None}
         stock = [member.name for member in reported if member not in states]
         if stock:
@@ -138,7 +138,7 @@ class NospaceRecovery:
         self._tried_s = monotonic_s()
 
     async def _try_filled(self, member: Member, part: float) -> None:
-        """Ask a member above `DATA_MAX` every `RETRY_S`: only it knows if that is in vain."""
+        """Ask a member above `DATA_MAX` to defragment every `RETRY_S`: it declines if in vain."""
         if monotonic_s() < self._asked_s.get(member.id, -math.inf) + RETRY_S:
             self._log_once(f"the data of {member.name} uses {part:.0%} of its quota", _FILLED)
         elif self._is_leader():

@@ -136,7 +136,7 @@ class Scrubber:
             self._damage.end()
 
     async def _mark_lost_rows(self) -> None:
-        """Mark all rows of a lost write, of which a read may have missed only one."""
+        """Mark all rows that the index has and the database lacks. A read may have met only one."""
         index = self._store.index
         for _ in mark_lost_rows(index, self._backend):
             await next_turn(Background.SCRUB)
@@ -144,7 +144,7 @@ class Scrubber:
                 return  # a leader's snapshot has come
 
     async def _step(self, bucket: Bucket, start: bytes) -> bytes | None:
-        """Take a step and pause. Returns where the next one starts."""
+        """Check some pages from the key `start` on, and pause. Returns the next key, or None."""
         view = self._backend.open_view()
         # Not the loop's pool: without a free thread that raises, and may still take the step later.
         step = asyncio.wrap_future(start_call(scrub_step, view, bucket, start))

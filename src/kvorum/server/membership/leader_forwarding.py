@@ -49,6 +49,7 @@ class LeaderSource(Protocol):
     """The part of the Raft node that `LeaderForwarder` uses."""
 
     is_withdrawn: bool
+    """It has left Raft over a stalled disk. Only `lease_leader_id` may still know a leader."""
 
     def leader_id(self) -> int: ...
     def lease_leader_id(self) -> int: ...

@@ -90,7 +90,7 @@ class Leadership:
         """
 
     def note(self, term: int) -> None:
-        """Record a possible leader change in `term`.
+        """Log a leader change in `term`, if there is one, and record the time of an election.
 
         Source: raft (node.run), whose log lines operators search for.
         """

@@ -134,7 +134,6 @@ class Reconfiguration:
         return member_id
 
     async def remove(self, member_id: int) -> None:
-        """Remove a member permanently."""
         if self._cluster.member(member_id) is None:
             raise MemberNotFoundError
         if self._strict:
@@ -279,6 +278,7 @@ class Reconfiguration:
         if self._version < COUNTS_NEW_MEMBER_SINCE:
             needed = len(voters)
         else:
+            # The quorum after the add. A single voter is exempt, or its cluster could never grow.
             needed = 1 if len(voters) == 1 else (len(voters) + 1) // 2 + 1
         if self._connectivity.healthy(voters) < needed:
             refusal = UnhealthyClusterError()

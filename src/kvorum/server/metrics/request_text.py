@@ -34,7 +34,6 @@ _SECRET_FIELDS = frozenset({"password", "hashedPassword", "token", "simple_token
 
 
 def entry_text(entry: InternalRaftRequest) -> str:
-    """Format a Raft entry."""
     head = f"header:<{compact(entry.header)}>"
     if entry.HasField("put"):
         return f"{head} put:<{put_text(entry.put)}>"
@@ -49,7 +48,6 @@ def entry_text(entry: InternalRaftRequest) -> str:
 
 
 def request_text(request: Any) -> str:
-    """Format a client request."""
     if isinstance(request, PutRequest):
         return put_text(request)
     if isinstance(request, TxnRequest):

@@ -78,7 +78,6 @@ class SlowRequests:
         self._log.warn("the event loop was blocked", took=duration_text(took_s), by=by)
 
     def no_read_index(self, waited_s: float, *, has_leader: bool) -> None:
-        """Record and log a ReadIndex timeout."""
         if has_leader:
             self._counters.slow_reads += 1
         else:

@@ -59,8 +59,9 @@ class DiskMonitor:
     def tick(self) -> None:
         node, options, backend = self._node, self._options, self._backend
         left_s = options.election_timeout_s - node.disk.waited_s()
-        # The backlog's limit slows a member down to the pace of its database. While the WAL is
-        # stalled too, that would only hold up the faster majority: the withdrawal ends the growth.
+        # Uncommitted changes (the backlog) are limited, which slows a member to its database's
+        # pace. While the WAL is stalled too (`left_s` <= 0), that would only hold up the faster
+        # majority: the withdrawal ends the growth.
         node.is_backlogged = backend.is_stalled and left_s > 0
         if backend.backlog_wait_s is not None:
             backend.backlog_wait_s = max(0.0, left_s)

@@ -93,7 +93,7 @@ class Proposals:
     ) -> Proposal:
         """Propose a canonically encoded request, without allocating a Future.
 
-        If `raw` is an envelope, the size limit applies to the `original` request inside it.
+        If `raw` wraps an `original` request (`mvcc.txn_envelope`), the size limit applies to that.
         """
         request_id = self._ids.next()
         data = entries.encode(tag, raw, request_id, auth_fields)

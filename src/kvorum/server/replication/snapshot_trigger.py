@@ -107,7 +107,7 @@ class SnapshotTrigger:
         )
 
     def hold(self) -> int:
-        """Begin no snapshot until `release`. Returns the index of the newest that has begun."""
+        """Begin no snapshot until `release`, for a repair. Returns the index of the last begun."""
         self.is_held = True
         return self._index if self._sealed is None else self._sealed.last_index
 

@@ -84,7 +84,6 @@ class WalWriter:
         self._writer.start()
 
     def submit(self, job: AppendJob | WalJob) -> None:
-        """Queue a job for the thread. Its `done` runs on the loop."""
         self._jobs_in_flight += 1
         self._queue.put(job)
 

@@ -163,7 +163,7 @@ class RangeReader:
         )
 
     def _check_auth_is_disabled(self) -> None:
-        """Deny a queued read that bypassed the gate, if authentication was enabled since."""
+        """Deny a read that was queued without authorization, if auth was enabled since."""
         if self._auth.enabled:
             raise UserEmptyError
 

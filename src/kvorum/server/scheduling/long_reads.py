@@ -4,7 +4,7 @@ The manual calls them "large reads".
 
 Reading 400,000 keys takes a second of CPU time. Done at once, it would block all requests and cost
 the member its leadership. So a read that is not answered inline runs in steps (`mvcc.long_reads`),
-in its connection's share of the time. The reads of a connection take turns.
+in its connection's share of the time. Its reads of one stage (below) form a *lane*, and take turns.
 
 **Slots.** The size of a read is not estimated, because an estimate can be far too low. Every read
 starts at once, so a short one never waits for the end of a long one. But a hundred large lists that
@@ -245,7 +245,6 @@ class LongReads:
             self._refuse(job)
 
     def stop(self, error: WireError) -> None:
-        """Fail all reads."""
         for job in tuple(self._jobs):
             self._fail(job, error)
 
@@ -341,7 +340,7 @@ class LongReads:
 
     def _discard_progress(self, job: _Job) -> None:
         if job.steps is not None:
-            job.steps.close()  # releases its pin
+            job.steps.close()  # lets compaction remove the revision that it was reading
             job.steps = None
         self._grow(job, -job.held_bytes)
 

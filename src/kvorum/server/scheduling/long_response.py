@@ -8,7 +8,7 @@ from kvorum.mvcc.response_body import ResponseBody
 
 
 class LongResponse:
-    """An encoded response in parts. It holds memory of the budget, and maybe a pin, until released.
+    """An encoded response in parts. Until released, it uses the memory budget and may pin rows.
 
     No finalizer does that: a reference cycle would keep it until the next garbage collection, which
     may be minutes away.
@@ -48,7 +48,7 @@ class LongResponse:
         return b"".join(self)
 
     def delays_others(self) -> bool:
-        """Return whether it has had to keep its bytes, and other reads wait for memory."""
+        """Return whether all of its bytes are still in memory, while other reads wait for some."""
         return self._body is not None and self._body.is_whole and self._is_memory_awaited()
 
     def release(self) -> None:

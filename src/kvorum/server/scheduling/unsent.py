@@ -1,7 +1,8 @@
 """The memory of finished long reads, until their clients have taken them.
 
 A response keeps its bytes while there is room, so that a fast client's list is read once. Beyond
-that, the responses that have waited longest keep only their row keys (`mvcc.response_body`).
+that, the responses that have waited longest keep only their row keys (`mvcc.response_body`). They
+are no longer *whole*, and each receiver needs a buffer. A *payer* is who is charged for a receiver.
 """
 
 from collections import Counter, OrderedDict

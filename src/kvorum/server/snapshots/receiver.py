@@ -91,7 +91,7 @@ def _complete(received: Backend, snapshot: Snapshot) -> None:
     received.put(META, TERM, encode_u64(metadata.term))
     if received.get(META, STORAGE_VERSION) is None and snapshot.data is not None:
         Cluster(0, MembershipStore(received)).replace_with(v2store.decode(snapshot.data))
-    received.set_stamp(b"")
+    received.set_stamp(b"")  # no saved key index matches it; see `maintenance.index_saver`
 
 
 def remove_partial(directory: Path) -> None:
@@ -244,7 +244,6 @@ class SnapshotInstaller:
         self._wal.release_to(metadata.index)
 
     def restore(self, snapshot: Snapshot) -> None:
-        """Replace the state with the snapshot."""
         index = snapshot.metadata.index
         keys = self._replaced(self._received[index], snapshot)
         del self._received[index]

@@ -229,7 +229,6 @@ class SnapshotSources:
         return source
 
     async def stop(self) -> None:
-        """Kill all workers."""
         self._stopped = True
         for source in tuple(self._open):
             await source.close()
