@@ -235,6 +235,7 @@ class Archive:
     # Files.
 
     def _from_intact_chain[T](self, revision: int, read: Callable[[Backup], T]) -> T:
+        """Return `read` of the first chain that has a revision and is not damaged."""
         refusals = []
         for backup in self._covering(revision):
             try:

@@ -117,6 +117,7 @@ def _options(lineages: Sequence[Lineage]) -> str:
 
 
 async def _find_own(client: Client, lineages: Sequence[Lineage]) -> tuple[Lineage, bool]:
+    """Return the lineage that the cluster continues, and whether a row has confirmed that."""
     advice = f"to copy from a lineage all the same, pass {_options(lineages)}"
     try:
         position = await read_position(client)

@@ -1,7 +1,7 @@
 """The files behind an archive: a snapshot file, or a lineage in a store (see `backup.catalog`).
 
 Each file is checked against its SHA-256 before any of it is parsed. Nothing that is decrypted or
-decompressed here is written to the disk, except into a `SealedFile`.
+decompressed here is written to the disk, except into a `SealedFile`, which is encrypted.
 """
 
 from collections.abc import Generator, Iterator, Sequence
@@ -51,7 +51,7 @@ class Source(Protocol):
     """Its reads raise CorruptionError for a damaged file."""
 
     def chain(self, backup: Backup) -> Backup:
-        """Return a backup with all its segments."""
+        """Return a backup with all its segments, which is called its chain."""
         ...
 
     def rows(self, backup: Backup) -> Iterator[list[Row]]:
@@ -147,5 +147,5 @@ class SnapshotFile:
 
 
 def damaged_error(error: CorruptionError, instead: str) -> RefusedError:
-    """Replace a restore's advice."""
+    """Return a refusal for a damaged file, with `instead` in place of the advice for a restore."""
     return RefusedError(f"{error.path}: {error.reason}", instead)

@@ -38,6 +38,7 @@ async def check_event_loop(label: str, fetch_metrics: Callable[[], bytes]) -> Fi
 
 
 def judge_event_loop(label: str, before: Sample, after: Sample) -> Finding | None:
+    """Return a warning if it was saturated or stalled in between; None if not, or unknown."""
     if CPU not in before[1] or CPU not in after[1]:
         return None
 

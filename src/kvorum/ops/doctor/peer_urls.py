@@ -184,6 +184,7 @@ def _has_listener(member: MemberView, settings: PeerSettings, url: str) -> bool:
 def _responds(
     member: MemberView, settings: PeerSettings, url: str, certificates: Mapping[str, datetime | str]
 ) -> bool:
+    """Return whether the member answers at `url` from here; for https, with any certificate."""
     if _is_loopback(url) and not settings.is_local:
         return False  # it would lead to this machine
     if url.startswith("http://"):  # another cluster may have taken over the address

@@ -48,7 +48,7 @@ def _is_recent(unix_s: float) -> bool:
 
 
 def past_repair(member: MemberView, probe: HttpProbe) -> Findings:
-    """Keep a bad disk visible."""
+    """Report an earlier repair, because the disk that caused it may still be bad."""
     path, unix_s = _last_repair(probe)
     if unix_s:
         time = f"{datetime.fromtimestamp(unix_s, UTC):%FT%TZ}"

@@ -97,7 +97,7 @@ class Child:
 class Browser:
     """Reads for a person, so that the cluster's other clients hardly notice.
 
-    It remembers where keys are dense, but never the keys: every result is read from the cluster.
+    It remembers only where keys are dense (`pager.Shape`): every result is read from the cluster.
     It sends no transaction. Before 3.5.7, stock etcd rejects even a read-only one under NOSPACE,
     and may panic if one is cancelled.
     """

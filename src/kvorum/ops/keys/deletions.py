@@ -1,4 +1,4 @@
-"""What is known of a deletion, and the list of deletions without Kubernetes' churn."""
+"""What is known of a deletion, and the list of deletions without Kubernetes' routine churn."""
 
 from bisect import bisect_right
 from collections.abc import Iterable

@@ -35,7 +35,7 @@ class KeyHistory:
 async def read_stored_history(
     history: History, key: bytes, limit: int, until: int, since: int
 ) -> KeyHistory:
-    """Like `read_history`, with an archive, which is searched back to the revision `since`."""
+    """Like `read_history`, but also search the backups (`archive`), back to revision `since`."""
     assert history.archive is not None
     newest = await history.newest((key, b""))
     if until > newest:
@@ -97,6 +97,7 @@ async def read_history(
 async def _read_since_creation(
     client: Client, key: bytes, limit: int, until: int, oldest: int
 ) -> KeyHistory:
+    """Return the versions since the key was last created, by reads instead of a costly replay."""
     versions: deque[KeyValue] = deque()
     async with aclosing(read_versions(client, key, until)) as kvs:
         while len(versions) < limit and (kv := await anext(kvs, None)):

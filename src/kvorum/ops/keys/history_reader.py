@@ -76,7 +76,7 @@ class History:
 
     @property
     def named_revision(self) -> int:
-        """The last revision of a file or lineage that the user has named to copy from; else 0."""
+        """The last revision of an archive that is a snapshot file or foreign; otherwise 0."""
         archive = self.archive
         return archive.newest if archive and (archive.is_file or archive.is_foreign) else 0
 
@@ -219,6 +219,7 @@ class History:
 
 
 def _find_deletions(archive: Archive, keys: Range, since: int, until: int) -> list[KeyAt | Gap]:
+    """Return an archive's gaps and deletions. Its changes are (revision, key, value or None)."""
     return [
         one if isinstance(one, Gap) else (one[1], one[0])
         for one in archive.changes(since, until)

@@ -2,6 +2,7 @@
 
 That is the contents of a Namespace or a definition, and the dependents of any object. All are taken
 from just before the cause began: their last values are terminating, or have lost an owner.
+See `deletions.Deletion` for `began` and churn, and `history_reader` for foreign histories.
 
 Source: docs/facts/kubernetes.md, "Deletion".
 """
@@ -203,7 +204,10 @@ class _Planner:
                         stack.append((effect, effect.began - 1))  # the Endpoints were deleted first
 
     async def _find_doubts(self) -> dict[bytes, Deletion]:
-        """Return what went just before its parent, or hides its owner and went just after one."""
+        """Return other deletions that may be part of the incident, by their time and namespace.
+
+        For example: one just before its parent's, or an encrypted object's after a planned one.
+        """
         spans: dict[bytes, tuple[int, int]] = {}
         """The planned revisions by namespace. A custom resource without one may own in all."""
         for one, point in self._planned.values():
@@ -277,6 +281,7 @@ def _is_owner(cause: Deletion, effect: Deletion) -> bool:
 
 
 def _why_left_out(values: Mapping[bytes, KeyValue], kv: KeyValue) -> str:
+    """Return why a deleted object is not restored with its cause; empty if it is."""
     resource, document = split_key(kv.key)[0], parse_object(kv.value)
     if resource == b"events":
         return EVENT

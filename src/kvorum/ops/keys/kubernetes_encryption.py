@@ -78,7 +78,7 @@ async def _find_unwitnessed(
                     return b""
                 witnesses[live.key] = live
     revisions = [kv.mod_revision for kv in witnesses.values()]
-    if history.is_foreign:  # only the same bytes show when a witness was in that history
+    if history.is_foreign:  # another history's backups: only equal bytes date a witness
         copies = history.values_at([(key, history.named_revision) for key in witnesses])
         revisions = [kv.mod_revision async for kv in copies if kv.value == witnesses[kv.key].value]
     if not revisions:

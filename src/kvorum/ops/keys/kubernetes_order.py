@@ -125,6 +125,7 @@ def _find_owners(objects: Mapping[bytes, _Object]) -> dict[bytes, set[bytes]]:
 
 
 def _own_rank(key: bytes, one: _Object, opaque_stage: int) -> _Rank:
+    """Rank an object without a restored owner. One that cannot be decoded gets `opaque_stage`."""
     resource, _, name = split_key(key)
     if may_be_parent(key):
         return _Rank(0, (0, 0, key), 0)

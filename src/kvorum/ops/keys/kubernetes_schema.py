@@ -70,6 +70,7 @@ def _wire_fields(data: bytes) -> list[tuple[int, Any]]:
 
 
 def last_fields(data: bytes) -> dict[int, Any]:
+    """Return a protobuf message's raw fields by number; of a repeated one, the last."""
     return dict(_wire_fields(data))
 
 

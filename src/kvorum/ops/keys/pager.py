@@ -235,6 +235,7 @@ class Pager:
 
 
 def _scale_between(first: bytes, second: bytes) -> int:
+    """Return the scale (see `Pager`) of a window about as wide as from `first` to `second`."""
     size = max(len(first), len(second))
     low, high = (int.from_bytes(key.ljust(size, b"\0")) for key in (first, second))
     return 8 * size - (high - low).bit_length()

@@ -3,6 +3,7 @@
 A deleted key's last value is known only if no gap lies between its deletion and today: in a gap,
 it may have been written again. Such a search is refused, and names the point to ask for instead.
 The one exception is the gap after a snapshot file or a lineage that the user has named.
+A *gap* is revisions that no backup has, and a *lineage* one history's backups.
 """
 
 from collections.abc import AsyncGenerator, Iterable, Sequence
@@ -126,6 +127,7 @@ async def _find_in_revisions(
 
 
 async def _find_since(history: History, keys: Range, since: int) -> tuple[dict[bytes, int], int]:
+    """Return what `find_deleted` does, for all deletions after the revision `since`."""
     deleted: dict[bytes, int] = {}
     async for one in history.deletions(keys, since):
         if not isinstance(one, Gap):

@@ -53,7 +53,7 @@ class Journal:
     cluster_id: int = 0
     endpoints: list[str] = field(default_factory=list)
     baseline: ClusterBaseline | None = None
-    """The cluster's state before the step, to compare with afterwards."""
+    """The cluster's state before the step, to compare with afterwards; see `rolling`."""
     entries: list[RestartEntry] = field(default_factory=list)
     backup: str = ""
     """The path of the snapshot that the run has saved."""

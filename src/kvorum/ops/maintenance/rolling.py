@@ -265,6 +265,7 @@ class RollingOperation:
     async def _has_other_hash(
         self, view: ClusterView, before: ClusterBaseline, now: ClusterBaseline
     ) -> bool:
+        """Return whether the hash of `before` has changed, with no compaction to explain that."""
         if now.compact_revision > before.compact_revision:
             return False
         return await self._compare_keys(view, replace(before, keys=None), now) is UNEXPLAINED
@@ -383,11 +384,7 @@ class RollingOperation:
             raise OperationError(f"{error}. {advice}") from None
 
     async def move_leader(self, view: ClusterView, member: MemberView) -> bool:
-        """Relieve a member of the leadership, so that no write waits for an election.
-
-        Returns:
-            False if that has failed.
-        """
+        """Move the leadership off a member, to spare writes an election. False: that failed."""
         client, report = self.invocation.client, self.invocation.report_progress
         others = [other for other in view.healthy if other.id not in {member.id, *self.outliers}]
         if member.id != view.leader_id or not others:
@@ -455,6 +452,7 @@ def _require_same(verdict: Verdict) -> None:
 
 
 def _with_losses(keys: Verdict, losses: Sequence[str]) -> Verdict:
+    """Return the verdict on the keys, turned into a divergence if there are other `losses`."""
     reasons = [*losses[:1], *([keys.reason] if keys.is_diverged else [])]
     return Verdict.diverged("; ".join(reasons)) if reasons else keys
 

@@ -173,6 +173,7 @@ class PlanExecutor:
         await poll_until(look, CHANGE_S_MAX, "the old member has not handed over the leadership")
 
     async def _check_removal(self, member: MemberView) -> ClusterView:
+        """Return the cluster's status, or raise OperationError if the removal is no longer safe."""
         view = await fetch_cluster_status(self._client)
         try:
             if view.member(member.id) is not None:  # otherwise an earlier run has removed it

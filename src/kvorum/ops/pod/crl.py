@@ -22,11 +22,7 @@ POLL_INTERVAL_S: Final = 0.5
 
 @contextmanager
 def follow_crl(path: Path) -> Iterator[Path]:
-    """Yield the file through which a member loads the Secret's list at `path`.
-
-    Raises:
-        ConfigError, OSError
-    """
+    """Yield the file from which a member loads the CRL `path`. Raises ConfigError or OSError."""
     if path_exists(path) or path.with_name("tls.crt").read_bytes().startswith(HAS_CRL):
         yield path
         return

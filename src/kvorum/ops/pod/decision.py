@@ -3,6 +3,7 @@
 Empty volumes do not prove that there never was a cluster, since all of them can be lost. So the
 cluster's ID is recorded in Kubernetes, by compare-and-set, before its first member starts. The
 record can be deleted too, so a new cluster also needs every Pod's word that it has no data.
+`facts` explains each input, and `messages.LINES` each action.
 """
 
 from enum import Enum, auto

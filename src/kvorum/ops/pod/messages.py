@@ -149,6 +149,7 @@ class PodLog:
 
 
 def _is_request_unusable(facts: Facts) -> bool:
+    """Return whether a `recover-from` request names no Pod, or this one without a voter's data."""
     if facts.record is None or facts.record.recover_from is None or facts.members is not None:
         return False
     if facts.is_asked_to_recover:

@@ -95,6 +95,7 @@ class Observer:
         return History(members, frozenset(state.removed_ids))
 
     async def _is_unprotected(self, quorum: Quorum | None, is_running: bool) -> bool:
+        """Return whether the member would rely on authentication alone, although that is off."""
         pod = self._pod
         if quorum is None:
             is_at_stake = pod.relies_on_auth and not is_running

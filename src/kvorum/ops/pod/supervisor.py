@@ -103,7 +103,7 @@ class Supervisor:
                 volume.check_writable(directories.scratch)
 
     async def _prepare_record(self, action: Action, facts: Facts, record: Record) -> Record | None:
-        """Return the record that a step writes, if any. A new cluster is staged first."""
+        """Return the ConfigMap to write, if any. A new cluster's directory is made first."""
         pod = self._pod
         match action:
             case Action.REPORT_EMPTY:

@@ -1,4 +1,4 @@
-"""Compares survivors by what their directories hold once they are replayed.
+"""Compares survivors, the data directories of stopped members, once their WALs are applied.
 
 Members stop at different points of the Raft log, so their databases differ even in a healthy
 cluster. A copy of each is therefore brought to the same point: it gets its own committed entries,

@@ -1,4 +1,4 @@
-"""Replay: applies Raft entries to a survivor's database, with a temporary member."""
+"""Applies Raft entries to a survivor's (a stopped member's) database, with a temporary member."""
 
 from collections.abc import Sequence
 from pathlib import Path

@@ -119,7 +119,6 @@ class Survivor:
 
     @property
     def others(self) -> tuple[Member, ...]:
-        """The cluster's other members."""
         others = [member for member in self.members if member.id != self.member_id]
         return tuple(sorted(others, key=lambda member: member.name))
 
@@ -204,7 +203,7 @@ def _read_log(
 
 
 def _accept_database_alone(data_dir: Path, error: Exception, applied: int, checks: Checks) -> None:
-    """Raise an error that names the way on, unless the operator has chosen it."""
+    """Raise for an unusable WAL, with advice, unless the operator has skipped that check."""
     is_missing = isinstance(error, ConfigError)
     reason = f"{data_dir} has no WAL; if its member has --wal-dir, pass that too"
     if not is_missing:  # without the error's own advice, which needs a running cluster

@@ -82,6 +82,7 @@ class PodWatch:
         return RUNNING if processes else STARTING
 
     def _new_containers(self) -> list[runtime.Container]:
+        """Return the new Pod's containers. `describe_pod` has recorded those of the old one."""
         pod = self._pod
         if pod["containers"] is None:  # an old container could not be told from a new one
             return []

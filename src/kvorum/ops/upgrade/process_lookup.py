@@ -72,6 +72,7 @@ class Process:
         )
 
     def _links(self, ending: str) -> Iterator[tuple[Path, str]]:
+        """Yield the /proc link and the path of each file with this suffix that it can write to."""
         for link in (self.directory / "fd").iterdir():
             with suppress(FileNotFoundError):  # closed meanwhile
                 name = os.readlink(link)

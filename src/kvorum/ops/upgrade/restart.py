@@ -86,7 +86,7 @@ class MemberRestart:
     async def resume(self, *, is_up: bool, is_wanted: bool) -> None:
         """Finish an interrupted restart if its target is still wanted, or else roll it back."""
         entry, failure = self.entry, ""
-        if self.swap.roll_back is None:
+        if self.swap.roll_back is None:  # this run cannot start the member, so it only waits
             if entry.is_restarting:
                 await self._wait_command()
                 if not is_up:
@@ -208,7 +208,7 @@ class MemberRestart:
         return f"{self.entry.label} may be down. {self._where_to_look()}. {self._advice()}"
 
     def _advice(self) -> str:
-        if self.entry.new.implementation:
+        if self.entry.new.implementation:  # only a migration names one
             return EITHER_BINARY
         return (
             "You can restart it with the old binary, unless every member has already run the new"

@@ -1,4 +1,4 @@
-"""Restarts of a member with another binary, and their rollbacks.
+"""A *swap* is a restart of a member with another binary, together with its rollback.
 
 Another process stops and starts the member: the kubelet, systemd, `reexec` or the operator's
 command. A run that is killed in between therefore does not leave it stopped. Each swap has a JSON

@@ -51,7 +51,7 @@ class Upgrade(Rollout):
             return Target(parse_version(self.options.to).cluster)
         # After the last restart of an interrupted run, the next version is already another.
         for entry in journal.entries:
-            if not entry.new.implementation:
+            if not entry.new.implementation:  # an upgrade's entry, not a migration's
                 return Target(max(entry.old.version, entry.new.version, view.oldest_version))
         return Target(next_version(view))
 

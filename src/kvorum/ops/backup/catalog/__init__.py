@@ -1,1 +1,1 @@
-"""What a store holds: its layout and formats, its lineages, and what can be restored."""
+"""What a store holds and can restore. `layout` defines chains, and `lineage` lineages."""

@@ -2,6 +2,7 @@
 
 One history has several lineages if its first backups coincided, a member was behind, a store could
 not be read, or a release up to 0.8.0 found no witness left. See `lineage` for both terms.
+`layout` defines segments and the fields of a `Backup`, and `position` the Raft offset.
 """
 
 from kvorum.ops.backup.catalog.layout import FORMAT, Backup, sequence_number
@@ -9,7 +10,7 @@ from kvorum.ops.backup.catalog.lineage import Lineage
 
 
 def may_be_one_history(one: Lineage, other: Lineage) -> bool:
-    """Return whether they have one cluster ID, no witness that differs, and one course in time."""
+    """Return whether they have one cluster ID, no differing witness, and no conflict in time."""
     if one.last.cluster_id != other.last.cluster_id:
         return False
     behind, ahead = sorted((one, other), key=lambda lineage: lineage.newest_known)

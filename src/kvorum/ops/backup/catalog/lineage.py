@@ -5,7 +5,7 @@ another cluster ID, if the revision, the Raft offset (`position`) or the compact
 back, or if a witness differs. Witnesses are checksums of a snapshot's newest rows, which a restore
 undoes, and of its oldest live rows, which tend to survive compactions. A witness that is still
 there verifies continuity. If segments go beyond the last snapshot, only that of their last revision
-does: the history may have forked among them.
+does: the history may have forked among them. `layout` defines segments and chains.
 """
 
 import zlib
@@ -123,7 +123,7 @@ def group_lineages(backups: Iterable[Backup]) -> list[Lineage]:
 
 
 def superseded_by(backup: Backup, lineages: Iterable[Lineage]) -> dict[str, int]:
-    """Return `Backup.supersedes` for a new backup."""
+    """Return the revision that each other lineage has reached, for `Backup.supersedes`."""
     reached = [(one.id, one.newest_known) for one in lineages if one.id != backup.lineage]
     return dict(reached[-OTHERS_MAX:])
 

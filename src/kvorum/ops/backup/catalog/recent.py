@@ -68,7 +68,7 @@ def files_of(store: Store, catalog: Catalog, directory: str) -> list[str]:
 
 
 def _read_unlisted(store: Store, directory: str) -> Backup | None:
-    """Return None if it takes a listing to tell what the directory holds."""
+    """Return a backup from its manifest alone; None if it takes a listing to tell what it is."""
     with suppress(StoreError, ValueError):
         backup = read_manifest(store, directory)
         # Retention must not keep a backup without a whole snapshot in place of a good one.

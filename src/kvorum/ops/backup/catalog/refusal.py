@@ -1,4 +1,4 @@
-"""The words of a restore that refuses to choose a lineage (see `choice`), and of the warning."""
+"""Messages for when a restore cannot choose a lineage (one history's backups); see `choice`."""
 
 from kvorum.golang.text import format_size
 from kvorum.ops.backup.catalog.choice import Choice, choose_lineage

@@ -1,4 +1,4 @@
-"""`kvorum backup --verify`: reads every file of a store to determine what can be restored."""
+"""`kvorum backup --verify`: reads every chain (see `layout`) to find what can be restored."""
 
 from dataclasses import dataclass
 from pathlib import Path

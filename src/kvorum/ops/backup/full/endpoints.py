@@ -139,10 +139,7 @@ async def fetch_own_cluster(client: Client) -> ClusterView:
 async def is_outvoted(client: Client, url: str) -> bool:
     """Return whether `url` leads to another cluster than most of the responding members do.
 
-    It takes a URL, because a copy of a member has that member's ID.
-
-    Raises:
-        NoMajorityError
+    It takes a URL, because a copy of a member has that member's ID. Raises NoMajorityError.
     """
     groups = await _group_endpoints(client)
     if len(groups) < 2:
@@ -190,7 +187,7 @@ async def _read(client: Client, url: str) -> _Endpoint | None:
 
 
 async def _are_one_cluster(client: Client, first: _Endpoint, second: _Endpoint) -> bool:
-    """Ask from both sides, because a member without a leader is foreign to nobody with its ID."""
+    """Ask from both sides: a leaderless member with the same cluster ID never looks foreign."""
     for one, other in ((first, second), (second, first)):
         listed = one.listed or MemberListResponse(header=one.status.header)
         if one.listed is None and listed.header.cluster_id == other.status.header.cluster_id:

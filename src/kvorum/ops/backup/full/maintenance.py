@@ -33,7 +33,7 @@ class StoreMaintenance:
         self._is_left_to_service = False
 
     async def sync(self, owners: Collection[Owner]) -> None:
-        """Copy what a store lacks of these lineages. Raises StoreError or CorruptionError."""
+        """Copy these owners' backups to a store that lacks them. See `StoreSync.run` for errors."""
         await to_daemon_thread(self._sync.run, owners)
 
     async def prune(self, store: Store, taken: StoredBackup, in_use: Collection[str] = ()) -> bool:
@@ -77,6 +77,7 @@ class StoreMaintenance:
         return has_room
 
     async def _remove(self, store: Store, taken: StoredBackup, in_use: set[str]) -> bool:
+        """Prune a store, except for the directories `in_use`. Return whether anything went."""
         catalog = await to_daemon_thread(read_recent, store)
         has_aborted = await to_daemon_thread(
             self._abort_uploads, store, catalog.files, store not in taken.stores

@@ -1,4 +1,4 @@
-"""`kvorum backup --once`, and the dry run of a full backup."""
+"""`kvorum backup --once` and its dry run. `catalog.lineage` defines lineages."""
 
 from collections.abc import Awaitable
 from contextlib import aclosing

@@ -1,6 +1,7 @@
 """Synchronization of the primary and secondary backup stores.
 
-Either may be shared with other clusters, so only the lineages of this one are copied.
+Either may be shared with other clusters, so only the lineages of this one are copied. A lineage is
+the backups of one history (`catalog.lineage`), and an `Owner` names one with its cluster ID.
 """
 
 from collections.abc import Collection, Iterator

@@ -1,7 +1,7 @@
 """Keeps a *twin*, a copy of a cluster with the same ID, from taking over the original's store.
 
 A cluster that has lost its disks contradicts the store too, but its predecessor fell silent before
-its members started. Whatever is in doubt is backed up.
+its members started. Whatever is in doubt is backed up. `catalog.lineage` defines lineages.
 """
 
 import asyncio

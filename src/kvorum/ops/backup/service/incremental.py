@@ -1,7 +1,7 @@
 """Incremental backups: batches captured revisions into segments and spools them on disk.
 
 A segment stays in the spool until a store has it. The spool is bounded: when it is full the watch
-is not read, and the member retains the history.
+is not read, and the member retains the history. `catalog.layout` defines segments and chains.
 """
 
 import asyncio

@@ -1,4 +1,4 @@
-"""A local copy of a `Chain`'s files, so that periodic verification downloads each only once."""
+"""A local copy of a chain (a full backup and its segments), so that checks download it once."""
 
 import shutil
 from pathlib import Path

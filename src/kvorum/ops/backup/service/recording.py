@@ -202,6 +202,7 @@ class Recording:
         return position is not None and position.requested_s >= moment_s
 
     def _is_finished(self, chain: Chain) -> bool:
+        """Return whether a chain has all captured revisions, up to where the next one begins."""
         return chain.reached >= min(chain.until or self._capture.revision, self._capture.revision)
 
     def _confirm(self, chain: Chain) -> None:
@@ -319,7 +320,7 @@ class Recording:
     def _drop(self, chain: Chain, reason: str) -> None:
         if chain in self.chains:
             self._metrics.failed("full", f"{reason}; a new full backup is needed")
-            if chain.until is None:
+            if chain.until is None:  # it is the latest
                 self.chains, self._metrics.covered_revision = [], 0
             else:
                 self.chains.remove(chain)

@@ -283,7 +283,7 @@ class Service:
                 await self._apply_retention(store, self._newest)
 
     async def _wait_for_stores(self) -> list[Store]:
-        """Return the stores that have finished what the others did not wait for."""
+        """Wait for the uploads that slow stores are still busy with. Return the idle stores."""
         return [
             store
             for store in self._stores
@@ -300,6 +300,7 @@ class Service:
         metrics.stores_differ = int(not is_synced)
 
     def _in_use(self) -> set[str]:
+        """Return the directories that still receive segments, which retention must keep."""
         assert self._recording is not None
         return {chain.backup.directory for chain in self._recording.chains}
 

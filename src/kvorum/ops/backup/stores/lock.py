@@ -3,7 +3,7 @@
 A lock has a scope, which is a path. Two locks conflict if one's scope starts with the other's:
 
     ()                  the whole store, as release 0.3.0 and older lock it
-    (cluster,)          all lineages with a cluster ID, in the cluster's primary store
+    (cluster,)          all backups with a cluster ID, in the cluster's primary store
     (cluster, primary)  in a secondary store, those that come from one primary store. Clusters that
                         were started with the same flags have the same ID, and may share it.
 
@@ -112,6 +112,7 @@ class StoreLock:
             self._files.pop().release()
 
     async def _take_over(self) -> None:
+        """Take a remote lock, once the other holders have been silent for `EXPIRY_S`, or left."""
         objects = await to_daemon_thread(self._list)
         self._expired = set(await to_daemon_thread(self._read_others, objects))
         if self._expired:
