@@ -12,7 +12,7 @@ class Account:
     def __init__(self, hashed: bytes) -> None:
         self.hashed = hashed
         self.password_changes = 0
-        """Counts the changes that this member has seen. The same text again is none."""
+        """The changes that this member has seen. Setting the same password again is not one."""
         self.is_deleted = False
 
     def set_password(self, hashed: bytes) -> None:

@@ -1,6 +1,6 @@
 """The auth check: RBAC decisions. While authentication is disabled, everything is permitted.
 
-The `check_*` methods serve the authorization gate. `check_entry` repeats the check at apply, from
+The `check_*` methods run when a request arrives. `check_entry` repeats the check at apply, from
 replicated state alone, so that all members decide alike. That is the only check of a write that a
 stock member proposes, also of one that it denies. So it follows the latest patch releases at every
 cluster version: a difference from unpatched stock drops a forbidden write, and never applies one.
@@ -175,7 +175,7 @@ class Authorizer:
         self, auth_info: AuthInfo, request: TxnRequest | FastTxn, *, with_lease: bool = True
     ) -> None:
         """Check both branches: otherwise the outcome would reveal the result of the compares."""
-        if isinstance(request, FastTxn):
+        if isinstance(request, FastTxn):  # it compares one key, and then puts or gets it
             self.check_read(auth_info, request.key)
             self.check_write(auth_info, request.key)
             if request.lease and with_lease:
@@ -246,7 +246,7 @@ class Authorizer:
         return permissions is not None and permissions.is_root
 
     def permissions_of(self, auth_info: AuthInfo) -> UserPermissions:
-        """Return the permissions of a user whose identity is current."""
+        """Return a user's permissions. Raises for an anonymous, stale or unknown identity."""
         if auth_info.revision == 0:
             raise UserEmptyError
         if auth_info.revision < self._store.revision:

@@ -58,7 +58,7 @@ class KeyPair:
         self._rsa_bytes = (public.key_size + 7) // 8 if isinstance(public, rsa.RSAPublicKey) else 0
 
     def sign(self, message: bytes) -> bytes:
-        """Raise ValueError if the key is too short for the hash."""
+        """Return a JWT's signature. Raises ValueError if the key is too short for the hash."""
         signature: bytes = self._private.sign(message, *self._signing)
         if size := self._number_bytes:
             return b"".join(number.to_bytes(size) for number in decode_dss_signature(signature))

@@ -5,8 +5,8 @@ deletion of a user and `auth disable` invalidate the tokens of earlier revisions
 no room for that. So it is stored in a file of its own, before the commit that has the change, and
 sent in a field of the Raft snapshot that stock ignores.
 
-Stock records nothing during its turn, and sends nothing. So what is recorded holds, but the record
-may be incomplete.
+While stock etcd runs on the data directory it records nothing, and its snapshots carry nothing. So
+what is recorded holds, but the record may be incomplete.
 """
 
 from contextlib import suppress
@@ -50,6 +50,7 @@ class Logouts:
         self._backend.commit_after(self._save)
 
     def covers(self, user_name: bytes, token_revision: int) -> bool:
+        """Return whether a user's token from that auth revision has been invalidated."""
         revisions = self._revisions
         return token_revision < max(revisions.get(_key(user_name), 0), revisions.get(EVERYONE, 0))
 

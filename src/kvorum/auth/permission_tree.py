@@ -70,7 +70,7 @@ class PermissionTree:
         if not range_end:
             return self._contains_key(key)
         begin, end = _place(key), _place(b"" if range_end == EVERYTHING_AFTER else range_end)
-        reached: Place | None = None
+        reached: Place | None = None  # how far the intervals so far cover the range without a gap
         for node in self._intersecting(begin, end):
             if reached is None:
                 if node.begin > begin:

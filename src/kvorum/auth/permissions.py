@@ -43,7 +43,7 @@ class KeyRanges:
     __slots__ = ("_given", "_is_sound", "_keys", "_orders_by_end", "_tree")
 
     def __init__(self, permissions: Iterable[Permission], orders_by_end: bool = False) -> None:
-        self._orders_by_end = orders_by_end
+        self._orders_by_end = orders_by_end  # the tree breaks ties by range end, as in 3.7
         self._given = tuple(permissions)
         self._keys = IntervalSet()
         self._is_sound = all(map(is_range, self._given))  # no permission is inverted or empty

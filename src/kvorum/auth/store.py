@@ -104,7 +104,7 @@ class AuthStore:
             has_newer_rules: report the root role with a permission for all keys, as 3.6 does.
             bcrypt_cost: for passwords that arrive unhashed in a Raft entry.
             logged_out: called when a user's tokens become invalid; with None, everyone's.
-            orders_by_end: returns whether the cluster version has 3.7's `permission_tree`.
+            orders_by_end: returns whether `permission_tree` breaks ties by range end, as 3.7 does.
 
         Raises:
             DecodeError: the stored revision is malformed.
@@ -134,7 +134,7 @@ class AuthStore:
             self._changed()
         if self.revision != previous:  # any password may have changed
             self._complete_since = self.revision
-            if previous:
+            if previous:  # 0 is the first load, before any token exists
                 self._logged_out(None)
         for name, account in list(self._accounts.items()):
             row = backend.get(AUTH_USERS, name)
@@ -195,8 +195,8 @@ class AuthStore:
     def is_logged_out(self, user_name: bytes, revision: int) -> bool:
         """Return whether a password change or deletion has invalidated JWTs of `revision`.
 
-        If that is unknown, a user with a password logs in again. One without cannot: its tokens
-        come from another issuer, which needs a stale one to read the current revision.
+        Before `_complete_since` that is unknown, so a user with a password must log in again. One
+        without cannot: its tokens' issuer needs a stale token to read the current revision.
         """
         if revision >= self.revision:
             return False

@@ -64,7 +64,6 @@ class Joining(Bootstrap):
         return []
 
     def hard_state(self) -> HardState:
-        """Return the empty HardState."""
         return HardState()
 
 

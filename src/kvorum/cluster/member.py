@@ -32,7 +32,7 @@ class Member:
         return bool(self.name)
 
     def raft_attributes(self) -> dict[str, Any]:
-        record: dict[str, Any] = {"peerURLs": list(self.peer_urls) or None}
+        record: dict[str, Any] = {"peerURLs": list(self.peer_urls) or None}  # Go's nil is null
         if self.is_learner:
             record["isLearner"] = True
         return record

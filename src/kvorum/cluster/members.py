@@ -72,7 +72,7 @@ class Cluster:
     def usable_version(self, own: Version) -> Version:
         """Return the version whose features a member of version `own` may propose.
 
-        That is the cluster version, or its own while the members have not agreed on one.
+        That is the cluster version, or its own while that is unset or only `MIN_CLUSTER_VERSION`.
         """
         if self.version is None or self.version == MIN_CLUSTER_VERSION:
             return own.cluster

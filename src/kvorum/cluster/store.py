@@ -147,7 +147,7 @@ class MembershipStore(MembershipReader):
     def replace(
         self, members: Iterable[Member], removed: Iterable[int], version: Version | None
     ) -> None:
-        """Replace the contents of the buckets."""
+        """Replace the members, the removed IDs and the cluster version. A downgrade stays."""
         for bucket in (MEMBERS, MEMBERS_REMOVED):
             for key in [key for key, _ in self._buckets.range(bucket, _FIRST, _LAST)]:
                 self._buckets.delete(bucket, key)

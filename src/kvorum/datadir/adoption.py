@@ -1,8 +1,9 @@
 """Checks and repairs a data directory that another program wrote last, before a member opens it.
 
-That program is usually stock etcd, or a restore. It leaves the database without a stamp. Stock
-does not keep the rows of the membership, `term` and `confState` current, and Kvorum relies on them.
-So they are derived from the WAL and the Raft snapshot, and written in one commit with the stamp.
+That program is usually stock etcd, or a restore. It leaves the database *foreign*: without the
+*stamp*, a note in the meta page that Kvorum members write. Stock does not keep the rows of the
+membership, `term` and `confState` current, and Kvorum relies on them. So they are derived from the
+WAL and the Raft snapshot, and written in one commit with the stamp.
 
 Everything that could make Kvorum's startup fail is checked first, so a directory that Kvorum cannot
 serve stays unchanged. Stock etcd starts on the directory before and after that commit.
@@ -276,6 +277,7 @@ def _check_servable(options: AdoptionOptions, state: StockState, stored: MemoryB
 
 
 def _cluster_rows(source: BoltFile, state: StockState) -> list[Row]:
+    """Return the bucket `cluster` with the derived cluster version in place of the stored one."""
     rows = {key: value for part in source.rows(CLUSTER.name) for key, value in part}
     rows.pop(CLUSTER_VERSION, None)
     rows |= dict(state.buckets.rows(CLUSTER))
@@ -286,14 +288,13 @@ def _meta_rows(source: BoltFile, state: StockState, index: int) -> list[Row]:
     rows = {key: value for part in source.rows(META.name) for key, value in part}
     rows.pop(CONF_STATE, None)
     rows.pop(TERM, None)
-    if index:
+    if index:  # both describe the entry at the consistent index, so 0 has neither
         rows[CONF_STATE] = encode_conf_state(state.conf_state())
         rows[TERM] = encode_u64(state.term)
     return sorted(rows.items())
 
 
 def _save_v2_data(options: AdoptionOptions, plan: _Plan, log: Logger) -> None:
-    """Durably save the v2 data to a file next to the database."""
     path = options.snap_dir / f"v2-data-{plan.consistent_index:016x}.json"
     temporary = path.with_name(f"{TEMP_PREFIX}.v2-data")
     with open(temporary, "wb", opener=open_private) as file:

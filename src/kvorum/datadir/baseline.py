@@ -86,7 +86,7 @@ class DatabaseBaseline:
         return replace(self, alarm_hash=_hash([]))
 
     def advanced_to(self, later: DatabaseBaseline) -> DatabaseBaseline:
-        """Return the baseline with the changes that further Raft entries may have led to `later`.
+        """Return what `later` must equal if only further Raft entries separate it from this one.
 
         Entries lower no revision, and alter no existing one. So `later` must have been read with
         `hash_until` at this revision.
@@ -122,7 +122,6 @@ class Identity:
 
 
 def read_baseline(path: Path, hash_until: int | None = None) -> DatabaseBaseline:
-    """Return the baseline of a database file."""
     with open_input(path) as database:
         return DatabaseBaseline.read(database, hash_until)
 

@@ -37,7 +37,7 @@ class DefragResult:
 
 
 def defrag(data_dir: Path, progress: Progress | None = None) -> DefragResult:
-    """Defragment the database in `data_dir`, keeping its owner and its stamp.
+    """Defragment the database in `data_dir`, keeping its owner and its `Backend.stamp`.
 
     The database of a release up to 0.8.0 is converted instead, which also drops its free pages.
 

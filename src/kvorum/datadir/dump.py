@@ -127,7 +127,7 @@ def dump_wal(path: Path, wanted: WalFilter = WalFilter()) -> Iterator[WalRecord]
     """
     for segment, offset, kind, data in _records(find_wal_directory(path)):
         name = KINDS.get(kind, f"type {kind}")
-        if name not in wanted.kinds if wanted.kinds else kind == CRC:
+        if name not in wanted.kinds if wanted.kinds else kind == CRC:  # by default, skip only CRCs
             continue
         line = _line(segment, offset, kind, name, data)
         if kind == ENTRY:

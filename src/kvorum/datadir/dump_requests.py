@@ -42,7 +42,7 @@ def decoded_entry(entry: Entry) -> tuple[str, dict[str, Any]]:
         return "v2_request", message_fields(request)
     try:
         fields = message_fields(request)
-    except RecursionError:
+    except RecursionError:  # only transactions nest
         return "txn", {"error": "nested too deep to be shown"}
     for name in fields:
         if name not in {"header", "ID"}:

@@ -86,7 +86,7 @@ def force_new_cluster(
 
 
 def _cancel_removal(entries: list[Entry], member_id: int, commit: int) -> list[Entry]:
-    """Empty the uncommitted removals of a member. Return the entries to write again."""
+    """Empty a member's uncommitted removals in place. Return the entries from the first one on."""
     first = len(entries)
     for place, entry in enumerate(entries):
         if entry.index > commit and entry.type == EntryType.CONF_CHANGE and entry.data:

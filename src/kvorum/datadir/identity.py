@@ -51,12 +51,12 @@ def bumped_row(source: DatabaseFile, amount: int) -> bytes:
 
 
 def put_identity(backend: Backend, cluster: Bootstrap, bump: bytes | None) -> None:
-    """Put the new cluster's membership and Raft position, and `bump` as a compacted revision."""
+    """Put the new membership and Raft position, and `bump` (see `bumped_row`) as compacted."""
     members = [(member_key(member.id), member.encode()) for member in cluster.members]
     replace_rows(backend, MEMBERS, members)
     replace_rows(backend, MEMBERS_REMOVED, [])
     voters = [member.id for member in cluster.members]
-    backend.put(META, CONSISTENT_INDEX, encode_u64(len(voters)))
+    backend.put(META, CONSISTENT_INDEX, encode_u64(len(voters)))  # one bootstrap entry per member
     backend.put(META, TERM, encode_u64(BOOTSTRAP_TERM))
     backend.put(META, CONF_STATE, encode_conf_state(ConfState(voters=voters)))
     if bump is not None:

@@ -49,7 +49,6 @@ class Readable(Protocol):
 
 
 def encode(kind: int, key: bytes, value: bytes = b"") -> bytes:
-    """Encode one record."""
     return _HEAD.pack(kind, len(key), len(value)) + key + value
 
 
@@ -95,7 +94,10 @@ def revision_at(path: Readable, unix_ms: int) -> int:
 
 
 def unobserved_since(path: Readable, revision: int, unix_ms: int) -> int | None:
-    """Return the next revision's earliest possible time, if that is before `unix_ms`."""
+    """Return the time in the LATE record of the revision after `revision`, if before `unix_ms`.
+
+    That revision may then have been written by `unix_ms`, although it was observed later.
+    """
     since_ms = None
     for kind, key, _ in read_changes(path):
         if kind == LATE_KIND:

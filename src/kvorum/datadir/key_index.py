@@ -43,7 +43,7 @@ class OfflineIndex:
         return len(self._rows) - (b"" in self._rows)
 
     def live_rows(self) -> list[bytes]:
-        """Return, in order, the row keys that a compaction keeps. That includes a bump's."""
+        """Return, in order, the row keys that a compaction keeps, that of `--bump-revision` too."""
         return sorted(self._rows.values())
 
 

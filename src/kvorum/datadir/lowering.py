@@ -105,7 +105,7 @@ def lower_version(
         replace_rows(backend, META, meta_rows)
         if target < V3_5 and backend.stamp is None:
             # etcd before 3.5 does not update these, and a later one would trust the stale values.
-            # A Kvorum member does without them only in a file that it has yet to adopt.
+            # Kvorum derives them again only for a file without its stamp; see `adoption`.
             backend.delete(META, TERM)
             backend.delete(META, CONF_STATE)
     log.info("prepared the data directory", path=str(data_dir), target_version=target.short)
@@ -178,7 +178,7 @@ def _lower_cluster_version(cluster: Cluster, target: Version, force: bool, log: 
     if version is None or version <= target:
         return False
     if cluster.downgrade_target == target >= V3_5:
-        return False  # the leader will lower it
+        return False  # a downgrade to it is enabled, so the leader will lower it
     count = len(cluster.members())
     if count > 1 and not force:
         follow = ""
@@ -199,7 +199,7 @@ def _cluster_rows(opened: OpenedParts, target: Version, lowers: bool) -> list[Ro
     rows = _rows(opened.source, CLUSTER)
     if opened.cluster.version is not None:
         rows[CLUSTER_VERSION] = str(opened.cluster.version).encode()
-    if lowers or target < V3_5:
+    if lowers or target < V3_5:  # the downgrade is done, or `target` does not know downgrades
         rows.pop(DOWNGRADE, None)
     return sorted(rows.items())
 

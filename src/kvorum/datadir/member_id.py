@@ -80,7 +80,7 @@ def replace_member_id(data_dir: Path, wal_dir: Path, member_id: int) -> Member:
 
 
 def _keep_last_segment(wal_dir: Path, snapshot_index: int) -> Path:
-    """Delete the other segments, oldest first, once its name says that it has the snapshot."""
+    """Rename the last segment to start at the snapshot, delete the others, and return its path."""
     *obsolete, last = list_segments(wal_dir)
     path = last.path.rename(Segment.named(wal_dir, last.sequence, snapshot_index).path)
     fsync_directory(wal_dir)

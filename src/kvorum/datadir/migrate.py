@@ -163,7 +163,7 @@ def _check(data_dir: Path, wal_dir: Path, current: Version, target: Version) -> 
         beyond = max(target, current.cluster)
         raise ConfigError(f'cannot create migration plan: version "{beyond}" is not supported')
     if target > current:
-        return
+        return  # a newer etcd reads every entry
     snapshot = newest_snapshot(wal_dir, SnapshotFiles(data_dir / "member" / "snap"))
     start = WalSnapshot()
     if snapshot is not None:

@@ -116,14 +116,14 @@ def finish_repair(wal_dir: Path, snap_dir: Path) -> bool:
     if not path_exists(copy):
         return False
     log = read_wal(wal_dir, wal_start(wal_dir, snap_dir))
-    index = -1
+    index = -1  # stays below every index if the copy is damaged
     with suppress(DamageError), BoltFile.open(copy) as database:
         index = index_of(database.get(META.name, CONSISTENT_INDEX), copy)
     if not log.start.index <= index <= log.hard_state.commit:
         discard(copy)
         fsync_directory(snap_dir)
         return False
-    fsync_file(list_segments(wal_dir)[-1].path)  # the killed process may not have
+    fsync_file(list_segments(wal_dir)[-1].path)  # the killed process may not have fsynced it
     _replace_database(snap_dir)
     return True
 

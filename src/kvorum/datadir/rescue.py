@@ -77,6 +77,7 @@ def rescue_database(damaged: Path, target: Path, last_index: int) -> list[str]:
             )
             return batched(rows, CHUNK_ROWS, strict=False)
 
+        # The stamp still says who wrote last, but no longer names a saved index (`saved_index`).
         stamp = None if salvage.meta.stamp is None else b""
         sources = [(bucket.name, partial(rows_of, bucket)) for bucket in BUCKETS]
         for _ in write_bolt(file, sources, stamp=stamp):
@@ -110,7 +111,7 @@ class _SmallBuckets:
                     rows[item[0]] = item[1]
 
     def keep_authentication(self) -> None:
-        """Leave it on if it may have been. Without any user it was off."""
+        """Keep auth enabled if it may have been, with a root user. Without any user it was off."""
         auth, users = self.rows[AUTH], self.rows[AUTH_USERS]
         may_have_users = users or AUTH_USERS in self.damaged
         if AUTH in self.damaged and buckets.AUTH_ENABLED not in auth and may_have_users:
@@ -194,7 +195,7 @@ class _Keys:
         row, stored = loss.row
         with suppress(CorruptionError, DecodeError, IndexError):
             check_row(row)
-            if loss.is_exact:
+            if loss.is_exact:  # one flipped bit was undone, so the row matches its checksum
                 return row, *summary_of(stored)[:2]
             # A KeyValue begins with key, create_revision and mod_revision, each after a tag byte.
             size, start = read_varint(stored, 1)

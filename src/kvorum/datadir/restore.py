@@ -228,7 +228,7 @@ def _write_database(
         log.info("marking revision compacted", revision=main_of(row))
     log.info("Trimming membership information from the backend...")
     if is_fresh_copy(source):
-        for _ in check_rows(source):
+        for _ in check_rows(source):  # the file has no free pages, so validate and copy its bytes
             pass
         copy_file(source, path, progress)
     else:

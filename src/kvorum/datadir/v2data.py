@@ -58,7 +58,7 @@ class V2Data:
             DecodeError: The data is not a v2 store.
         """
         self._trees: dict[str, Any] = {}
-        self._keeps_requests = keeps_requests
+        self._keeps_requests = keeps_requests  # only `encode` needs them
         self._requests: list[dict[str, Any]] = []
         self._paths: set[str] = set()
         if snapshot_data is None:

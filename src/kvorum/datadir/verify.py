@@ -180,7 +180,7 @@ def _check_database(
             f"it has applied the WAL up to index {applied}, but the WAL ends at {wal.last_index}",
         )
     index = 0 if snapshot is None else snapshot.metadata.index
-    received = snap_dir / f"{index:016x}.snap.db"
+    received = snap_dir / f"{index:016x}.snap.db"  # a leader's database, which a start installs
     if applied < index and not path_exists(received):
         report(
             database.path,
@@ -214,7 +214,6 @@ class WalSummary:
     _awaits_first_entry: bool = True
 
     def take(self, kind: int, data: bytes) -> None:
-        """Add one WAL record."""
         if kind == ENTRY:
             self._take_entry(Entry.decode(data))
         elif kind == STATE:

@@ -98,7 +98,7 @@ class Lease:
         return failing
 
     def encode(self) -> bytes:
-        """Encode the lease as its backend row."""
+        """Encode the lease as its backend row, a `leasepb.Lease`."""
         row = b"\x08" + varint(self.id) + b"\x10" + varint(self.ttl)
         return row + b"\x18" + varint(self.remaining_s) if self.remaining_s else row
 

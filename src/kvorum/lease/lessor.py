@@ -9,7 +9,7 @@ results.
 
 A new leader does not know the last renewals, so each lease gets its full TTL again, or its
 checkpointed remaining TTL. Without checkpoints, frequent leader changes would keep a lease alive
-forever.
+forever. A *reset* is a checkpoint of 0, which restores the full TTL after a renewal.
 
 Invariants
     I1  on a leader each lease has an entry in the expiry heap, at `lease.expiry_due`
@@ -255,7 +255,7 @@ class Lessor:
         return lease.ttl
 
     def plan_reset(self, lease_id: int) -> None:
-        """Have `due_checkpoints` reset a lease next, although it has no checkpoint here yet."""
+        """Have `due_checkpoints` reset a renewed lease next: an older checkpoint is in flight."""
         self._resets.pop(lease_id, None)
         self._resets[lease_id] = None
 

@@ -142,6 +142,7 @@ def is_small(lookups: Sequence[Lookup]) -> bool:
 def _check_operations(
     request: TxnRequest, rules: Rules, max_ops: int, lookups: list[Lookup], nested: bool
 ) -> int:
+    """Run `check_txn`'s checks, except that of duplicate keys. Returns the flags of its result."""
     compares, success, failure = request.compare, request.success, request.failure
     used = max(len(compares), len(success), len(failure))  # of `max_ops`
     if used > max_ops:

@@ -66,7 +66,7 @@ class Compaction:
     ) -> None:
         """Start a compaction at `revision`.
 
-        `known` are rows to delete that the index has dropped already. Not with `hashing`.
+        `known` are rows to delete that the index has dropped already; `hashing` is then None.
         """
         self._store = store
         self._dropped = RowQueue()
@@ -98,8 +98,8 @@ class Compaction:
     def step(self, rows_max: int | None = None) -> bool:
         """Hash, sweep or delete a batch. Returns False if there is nothing to do right now.
 
-        Compactions run in request order. Their deletes wait for pins of older revisions. Later
-        reads need none of these rows, so they cannot starve a compaction.
+        Compactions run in request order. Their deletes wait for readers of older revisions (see
+        `pins`). Later reads need none of these rows, so they cannot starve a compaction.
 
         The deletes also wait for a defragmentation, as in stock. It would replay them onto its
         copy, which then starts with thin pages, and they would fill the batch in its last round.
@@ -140,7 +140,7 @@ class Compaction:
         return bool(rows)
 
     def _is_blocked(self) -> bool:
-        """Return whether to wait. Revokes the pins once they have taken too long."""
+        """Return whether to wait for a defragmentation or pins. Revokes pins that take too long."""
         if self._store.backend.is_rewriting:
             return True
         if self._store.pins.has_before(self.revision):

@@ -51,7 +51,6 @@ class CompactionHashes:
         self._kept.append(result)
 
     def at(self, revision: int) -> CompactionHash | None:
-        """Return the hash of the compaction at `revision`."""
         return next((kept for kept in self._kept if kept.revision == revision), None)
 
     def newest_first(self) -> list[CompactionHash]:

@@ -27,7 +27,7 @@ CompareResults = dict[bytes, bool]
 
 
 def all_hold(store: Store, compares: Iterable[Compare], held: CompareResults) -> bool:
-    """Return whether all compares hold at the current revision."""
+    """Return whether all compares hold at the current revision. `held` caches those of ranges."""
     for compare in compares:
         if compare.range_end:
             name = compare.SerializeToString()
@@ -45,7 +45,7 @@ def holds(store: Store, compare: Compare) -> bool:
     key, end = compare.key, range_bound(compare.range_end)
     target, expected = compare.target, _expected(compare)
     index, operator_holds = store.index, _OPERATORS.get(compare.result, _always)
-    if end is None:
+    if end is None:  # a single key; the module `record` describes its index entry
         record = index.record(key)
         if record is not None and is_alive(record):
             if target == BY_LEASE:
@@ -70,7 +70,7 @@ def predicate(compare: Compare) -> Callable[[KeyValue], bool]:
 
 
 def holds_for_none(compare: Compare) -> bool:
-    """Return whether a compare holds for a missing key, whose numbers are all 0."""
+    """Evaluate a compare for a missing key: its numbers are 0, and a value compare fails."""
     operator_holds = _OPERATORS.get(compare.result, _always)
     return compare.target != BY_VALUE and operator_holds(0, _expected(compare))
 

@@ -27,7 +27,6 @@ Rows = Sequence[tuple[bytes, bytes]]
 
 
 def extended(crc: int, rows: Rows) -> int:
-    """Return `crc` extended over `rows`."""
     return int(google_crc32c.extend(crc, b"".join(chain.from_iterable(rows))))
 
 
@@ -124,8 +123,8 @@ def covered(
     split = bisect_left(rows, (first_row(max(compact_revision, 0) + 1),))
     older = rows[:split]
     if keeps_any:
-        older = store.index.held(older, revision)
-    elif store.rules.hash_skips_tombstone_at_compact:
+        older = store.index.held(older, revision)  # those that are visible at `revision`
+    elif store.rules.hash_skips_tombstone_at_compact:  # only some versions keep that row
         older = [
             item
             for item in older

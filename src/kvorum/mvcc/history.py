@@ -20,7 +20,7 @@ READ_BYTES: Final = 64 * 1024
 def read_history(
     store: Store, start: int, end: int, chunk_rows: int
 ) -> Iterator[list[tuple[bytes, bytes]]]:
-    """Yield the rows of some revisions in chunks; see `History.rows_between`."""
+    """Yield the row keys and stored values of the revisions `[start, end]`, in chunks."""
     current, first, stop = start, first_row(max(0, start)), first_row(end + 1)
     for chunk in store.backend.scan(
         KEY, first, stop, chunk_rows=chunk_rows, chunk_bytes=READ_BYTES
@@ -35,8 +35,12 @@ def read_history(
 def read_range_history(
     store: Store, key: bytes, end: bytes, start: int, count_max: int, keys_max: int
 ) -> tuple[Iterator[list[tuple[bytes, bytes]]] | None, int]:
-    """Find a watch's rows in the key index; see `History.rows_of_range`."""
-    # Of the compact revision itself, the index may have dropped rows that a sweep would still find.
+    """Return the rows of a watch's keys from revision `start` on, and the keys and rows visited.
+
+    The rows come in chunks. They are None, and the caller must use `read_history`, if the range has
+    more than `count_max` keys and rows, or reaches `keys_max` keys.
+    """
+    # Of the compact revision itself, the index may have dropped rows that a scan would still find.
     if start <= store.compact_revision:
         return None, 0
     index, keys = store.index, [key]
@@ -57,6 +61,7 @@ def read_range_history(
 
 
 def _with_values(store: Store, rows: list[bytes]) -> Iterator[list[tuple[bytes, bytes]]]:
+    """Yield `rows` with their values in chunks, without the empty row of a revision bump."""
     done = 0
     while part := rows[done : done + HISTORY_CHUNK_ROWS]:
         values = store.first_values(part, READ_BYTES)

@@ -129,7 +129,7 @@ class KeyIndex:
     # Changes.
 
     def put(self, key: bytes, row: bytes, main: int) -> tuple[int, int]:
-        """Add a put. Returns the key's new create revision and version."""
+        """Add a put's `row` key, of revision `main`. Returns the create revision and version."""
         records = self.records
         record = records.get(key) or self.record(key)
         if record is None:
@@ -148,7 +148,7 @@ class KeyIndex:
         return self.follow(key, record, row, main)
 
     def follow(self, key: bytes, record: bytes, row: bytes, main: int) -> tuple[int, int]:
-        """Like `put`, for an existing record, but without updating `live` and `dead`."""
+        """Like `put`, for a key that has `record`, but without updating `live` and `dead`."""
         if len(record) == PUT_ROW_BYTES:
             create = int.from_bytes(record[:8], "big")  # the revision of its only put
             self._replace(key, put_head(row, create, 2) + record + PUT_PADDING)
@@ -262,10 +262,7 @@ class KeyIndex:
         return None if record is None else self._row_before(key, record, first_row(revision + 1))
 
     def held(self, rows: Iterable[Row], revision: int) -> list[Row]:
-        """Filter rows, none above `revision`, to those visible at it.
-
-        Cost: 0.6 µs a row.
-        """
+        """Filter rows, none above `revision`, to those visible at it. Cost: 0.6 µs a row."""
         record_of, bound = self.record, first_row(revision + 1)
         newest = []
         for item in rows:
@@ -394,7 +391,7 @@ class KeyIndex:
         while (position := self.packed.position_from(start)) >= 0:
             start = self.packed.chunks[position].keys[-1] + b"\0"
             yield self._sweep_chunk(position, bound, tombstone_bound)
-        # Last, because records move only into the dict.
+        # The dict comes last: between batches a record may move into it, but never out of it.
         yield from self._sweep_keys(list(self.records), bound, tombstone_bound)
 
     def _sweep_keys(

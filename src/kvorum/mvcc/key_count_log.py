@@ -86,7 +86,7 @@ class _Chunk:
         return _count(born, start, end) - _count(self._died, start, end)
 
     def net_and_work(self, revision: int, start: bytes, end: bytes, size: int) -> tuple[int, int]:
-        """Return the net of the first `size` changes that are above `revision`, and its work."""
+        """Like `net`, for the first `size` changes above `revision`; with the work it took."""
         if size == CHUNK_CHANGES and self.revisions[0] > revision:
             work = size // 4 if self._born is None else 4
             return self.net(start, end), work
@@ -105,6 +105,7 @@ def _newest_revision(chunk: _Chunk) -> int:
 def _nets(
     chunks: list[_Chunk], last_size: int, revision: int, start: bytes, end: bytes
 ) -> Iterator[tuple[int, int]]:
+    """Yield `nets_after`'s terms. The last chunk had `last_size` changes then, and may grow."""
     for chunk in chunks:
         size = last_size if chunk is chunks[-1] else len(chunk)
         yield chunk.net_and_work(revision, start, end, size)
@@ -134,7 +135,7 @@ class KeyCountLog:
         chunk.births.append(birth)
 
     def key_lists(self) -> Iterator[list[bytes]]:
-        """Yield every list of keys in the log."""
+        """Yield every list of keys in the log, for `gc_untrack`."""
         for chunk in self._chunks:
             yield from chunk.key_lists()
 

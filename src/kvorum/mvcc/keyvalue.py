@@ -112,7 +112,7 @@ def scan_summary(stored: bytes) -> Summary | None:
     return (key, create, version, lease) if at == end else None
 
 
-_IS_COMPILED: Final = not isinstance(scan_summary, FunctionType)
+_IS_COMPILED: Final = not isinstance(scan_summary, FunctionType)  # or else `parse` is faster
 
 
 def summary_of(stored: bytes) -> Summary:

@@ -81,7 +81,7 @@ class _Kept:
 
 
 def long_range(store: Store, request: RangeRequest, *, streamed: bool = False) -> Steps:
-    """Return the steps of a range. Only if it is `streamed` does the result have `rows`.
+    """Return the steps of a range. If it is `streamed`, its values can be dropped and read again.
 
     Raises:
         FutureRevisionError, CompactedError
@@ -323,7 +323,7 @@ def _encode(
 
 
 def _locate(store: Store, row_keys: Sequence[bytes]) -> Rows | None:
-    """Locate the first rows, or return None if the first one has to be read."""
+    """Find where the first rows' values are in the file. None means that they have to be read."""
     if store.is_damaged:  # an error in the middle of a response cannot name its cause
         return None
     places, sizes = store.backend.locator.locate(row_keys, STEP_BYTES)
@@ -336,7 +336,7 @@ def _locate(store: Store, row_keys: Sequence[bytes]) -> Rows | None:
 def _read(
     store: Store, row_keys: Sequence[bytes], *, keys_only: bool, may_keep: bool
 ) -> tuple[bytes, Rows]:
-    """Read the first rows. Returns their part, which is empty unless it `may_keep` it."""
+    """Read one step's rows. Returns their encoding (b"" unless `may_keep`), and their `Rows`."""
     values = store.first_values(row_keys, STEP_BYTES)
     fields = encoded_kvs(values, keys_only=keys_only)
     part = b"".join(fields) if may_keep else b""
@@ -427,6 +427,7 @@ def _records_at(
 def _by_index(
     lists: Iterable[list[bytes]], request: RangeRequest, selected: Selection
 ) -> _Candidates:
+    """Filter lists of index records, and take the sort keys from them without reading values."""
     for step, records in enumerate(lists):
         best, matching = select_records(records, request, selected.limit)
         # Steps ascend by key, and a stable sort keeps the order within each.

@@ -14,7 +14,7 @@ STEP_KEYS: Final = 100
 
 
 def mark_lost_rows(index: KeyIndex, backend: Backend) -> Generator[int]:
-    """Read every row of the index. Each step yields how many it has marked as lost."""
+    """Read every row of the index. Each step yields how many it gave to `Backend.mark_lost`."""
     start: bytes | None = b""
     while start is not None:
         keys, start = index.known_keys(start, b"", STEP_KEYS)

@@ -118,7 +118,7 @@ class PackedRecords:
         return position if position < len(self.chunks) else -1
 
     def position_of(self, key: bytes) -> int:
-        """Return the position of the chunk for `key`. The map must not be empty."""
+        """Return the position of `key`'s chunk; 0 if it precedes all. The map must not be empty."""
         return bisect_right(self._firsts, key, 1) - 1
 
     def get(self, key: bytes) -> bytes | None:

@@ -96,7 +96,7 @@ def range_bound(range_end: bytes) -> bytes | None:
 
 
 def range_inline(store: Store, request: RangeRequest, head: bytes) -> bytes | None:
-    """Read a range inline, or return None if it would block the event loop."""
+    """Return `head` and a range's response, or None if reading it would block the event loop."""
     return _range(store, request, store.revision, head, inline=True)
 
 
@@ -166,7 +166,7 @@ def selection(request: RangeRequest, count: int) -> Selection:
     limit = request.limit if 0 < request.limit < count else 0
     filtered, order, target = is_filtered(request), int(request.sort_order), request.sort_target
     if target != SORT_BY_KEY and order == SORT_NONE:
-        # Only for such a request, stock sorts after fetching limit + 1 keys.
+        # A target without an order ascends, but stock sorts only the first limit + 1 keys.
         fetch_max, order = limit + 1 if limit and not filtered else 0, SORT_ASCEND
     elif filtered or (order != SORT_NONE and (target, order) != (SORT_BY_KEY, SORT_ASCEND)):
         fetch_max = 0
@@ -193,7 +193,7 @@ def _range_many(
     start, end = request.key, range_bound(request.range_end)
     index = store.index
     if revision:
-        count, nets = index.count_terms(start, end, revision)
+        count, nets = index.count_terms(start, end, revision)  # the current count, and its changes
         work_max = store.work + INLINE_WORK_MAX
         for net, work in nets:
             count -= net
@@ -355,7 +355,7 @@ def get_fast(store: Store, key: bytes, head: bytes) -> bytes:
 
 
 def apply_put(store: Store, request: PutRequest, *, awaited: bool = True) -> bytes:
-    """Put one key. The response is only built if it is `awaited`.
+    """Put one key. The response is only built if it is `awaited` by a client of this member.
 
     Raises:
         LeaseNotFoundError: the lease does not exist.
@@ -379,7 +379,7 @@ def apply_put(store: Store, request: PutRequest, *, awaited: bool = True) -> byt
 
 
 def put_in(store: Store, txn: WriteTxn, request: PutRequest, awaited: bool) -> bytes:
-    """Apply a validated put in an open transaction."""
+    """Apply a validated put in `txn`. Returns the encoded `prev_kv` if it is awaited, else b""."""
     key, value, lease = request.key, request.value, request.lease
     body = b""
     ignore_value, wants_previous = request.ignore_value, awaited and request.prev_kv

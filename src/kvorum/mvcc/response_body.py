@@ -63,7 +63,7 @@ class ResponseBody:
         self._store = store
         self._reloads = store.reloads
         self._revision = chunks.revision
-        self._rows = {at + 1: rows for at, rows in chunks.rows.items()}
+        self._rows = {at + 1: rows for at, rows in chunks.rows.items()}  # `head` is part 0
         self._pin: Pin | None = None
         self.parts = [head, *chunks.parts]
         self.keys = chunks.keys
@@ -78,7 +78,7 @@ class ResponseBody:
             self._pin = store.pins.add(self._revision)
 
     def can_drop_values(self) -> bool:
-        """Return whether its rows are certain to exist."""
+        """Return whether its values can be read again, because no compaction has deleted them."""
         if self._pin is None or self._reloads != self._store.reloads:
             return self._revision >= self._store.compact_revision
         return not self._pin.is_revoked
@@ -122,7 +122,8 @@ class ResponseBody:
                     continue
             values += self._store.first_values(row_keys[len(values) :], sys.maxsize)
         part = b"".join(encoded_kvs(values, keys_only=rows.keys_only))
-        if len(part) != rows.encoded_bytes:  # a damaged size, and then a leader's snapshot
+        # The size that was sent came from a damaged row, which a leader's snapshot has replaced.
+        if len(part) != rows.encoded_bytes:
             raise StoppedError
         yield part
 

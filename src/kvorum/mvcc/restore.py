@@ -203,7 +203,7 @@ def finish_index(restorer: Restorer, database: DatabaseFile) -> Generator[None, 
 
 
 def pack(index: KeyIndex) -> Iterator[None]:
-    """Pack the records of a new index, in steps, if it has more than may stay unpacked."""
+    """Move a new index's records into the compact form of `packed`, in steps, if it has many."""
     records = index.records
     if len(records) <= index.loose_max:
         return
@@ -284,7 +284,7 @@ class Restorer:
         return self._rows.revision
 
     def sort(self) -> Generator[None, None, int]:
-        """Fill `live` and `dead`, in steps. Returns the highest main revision, or 0."""
+        """Sort the existing and the deleted keys in steps. Returns the highest revision, or 0."""
         index = self.index
         live: list[bytes] = []
         dead: list[bytes] = []

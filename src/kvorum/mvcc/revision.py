@@ -57,7 +57,6 @@ def main_of(row: bytes) -> int:
 
 
 def is_tombstone(row: bytes) -> bool:
-    """Return whether a row key is a tombstone's."""
     return len(row) == TOMBSTONE_ROW_BYTES
 
 

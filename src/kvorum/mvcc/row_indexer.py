@@ -8,7 +8,7 @@ from kvorum.storage.files import Row
 
 
 class RowIndexer:
-    """Builds each key's record and notes its lease, but leaves `live` and `dead` empty.
+    """Builds each key's record (see `record`) and notes its lease, but does not sort the keys.
 
     Cost: 3 µs a row in pure Python, a quarter of it for reading.
     """
@@ -42,7 +42,7 @@ class RowIndexer:
             record = records.get(key)
             if record is None:
                 # The key's first revision since the last compaction, whose numbers summarize the
-                # earlier ones. The empty row has none.
+                # earlier ones. The empty row of `restore --bump-revision` has none.
                 create, version = create or main, version or 1
                 is_first = create == main and version == 1
                 records[key] = row if is_first else first_known(row, create, version)

@@ -54,7 +54,7 @@ STEP_KEYS: Final = CHUNK_KEYS_MAX
 CHUNK_BYTES_MAX: Final = 1 << 30
 """A longer chunk is corrupt. The longest valid one has a key with about 10^7 revisions."""
 _FRAME: Final = Struct(">II")
-_ALL_COMPACTIONS: Final = -1
+_ALL_COMPACTIONS: Final = -1  # a pin below every revision, so that any compaction waits
 
 
 class UnfitIndexError(KvorumError):
@@ -213,7 +213,7 @@ class SavedIndex:
 
 
 def read_saved(path: Path, marks: Collection[bytes], *, keeps_tombstone: bool) -> SavedIndex:
-    """Load a saved index, which must have one of the database's `marks`, and its compaction rule.
+    """Load a saved index. It must have one of the database's `marks`, and this `keeps_tombstone`.
 
     Raises:
         UnfitIndexError: it is missing, corrupt, or belongs to another database.

@@ -114,14 +114,14 @@ class Store:
         on_compacted: Callable[[Compaction], None] | None = None,
         stored: StoredIndex | None = None,
     ) -> None:
-        """Build the index from `backend`, unless it is `stored`. Load the lessor first.
+        """Use the index in `stored`, or else build one from `backend`. Load the lessor first.
 
         Raises:
             CorruptionError: the bucket has an invalid row.
         """
         self.lessor = lessor
         self.on_events = on_events
-        self.watched: Sized = (on_events,)
+        self.watched: Sized = (on_events,)  # not empty, so events are built until it is replaced
         self.on_compacted = on_compacted
         self.reloads = 0
         self.compactions: deque[Compaction] = deque()
@@ -158,7 +158,7 @@ class Store:
         for key, lease in self.leases.items():
             if self.lessor.exists(lease):
                 self.lessor.attach(lease, key)
-        if scheduled > finished:
+        if scheduled > finished:  # resume the compaction that was running
             self.compactions.append(Compaction(self, scheduled, known=stored.removed))
         for compaction in given_up:
             compaction.abandon()
@@ -281,7 +281,7 @@ class Store:
     def rows_of_range(
         self, key: bytes, end: bytes, start: int, count_max: int, keys_max: int
     ) -> tuple[Iterator[list[tuple[bytes, bytes]]] | None, int]:
-        """See `History.rows_of_range`."""
+        """Find the rows of a watch's keys through the index; see `history.read_range_history`."""
         return read_range_history(self, key, end, start, count_max, keys_max)
 
     # Compaction.

@@ -56,7 +56,7 @@ def apply_txn(
 ) -> bytes:
     """Run a transaction. Returns its response body, without the header.
 
-    If it is not `awaited`, only the writes run, after the same checks: all members reject alike.
+    If no client here has `awaited` it, only the writes run. All members check and reject alike.
 
     Raises:
         KeyNotFoundError: ignore_value or ignore_lease for a missing key.

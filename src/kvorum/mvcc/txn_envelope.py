@@ -32,7 +32,7 @@ _SUCCESS, _FAILURE, _REQUEST_TXN = b"\x12", b"\x1a", b"\x22"
 def envelope(request: TxnRequest, encoded: bytes) -> bytes:
     """Return the encoded envelope of `request`, given its canonical encoding."""
     wrapped = delimited(_SUCCESS, delimited(_REQUEST_TXN, encoded))
-    parts = list(txn_parts(request))
+    parts = list(txn_parts(request))  # the compares and operations, nested ones included
     if puts := [part.key for kind, part in parts if kind == "request_put"]:
         write = RequestOp(request_put=PutRequest(key=min(puts, key=len)))
     elif deletes := [part for kind, part in parts if kind == "request_delete_range"]:

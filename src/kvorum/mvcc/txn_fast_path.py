@@ -38,7 +38,7 @@ def compare_and_put(store: Store, request: FastTxn) -> bytes:
         put_fast(store, key, request.value, lease)
         revision = varint(store.revision)
         return _PUT_DONE[len(revision)] + revision
-    if not request.gets:
+    if not request.gets:  # the compare has failed, and the failure branch is empty
         return b""
     try:
         range_body = get_fast(store, key, revision_header(store.revision))

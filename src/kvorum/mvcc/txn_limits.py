@@ -78,12 +78,13 @@ class DryRun:
 
     def _restart(self) -> None:
         store = self._store
-        self._reloads = store.reloads
+        self._reloads = store.reloads  # it changes when a leader's snapshot replaces the store
         self._steps = self._run()
         self._pin = store.pins.add(store.compact_revision)
         self.work = self._step_began = 0  # the latter is `store.work` when this step began
 
     def _run(self) -> _Steps:
+        """Measure the work of the reads, and then the size of the response."""
         store = self._store
         yield from _measure(store, self._request, self._lookups)
         # `step` has yet to add the work of the current step to `self.work`.
@@ -190,7 +191,7 @@ def _measure_compare(store: Store, compare: Compare) -> _Steps:
 def _measure_range(store: Store, request: RangeRequest, unsized_max: int) -> _Steps:
     """Read a range as apply would, unless the index tells its work.
 
-    `unsized_max` is the range's share of the values that a transaction may read at any size.
+    With a limit up to `unsized_max`, its share of `SINGLE_KEYS_MAX`, value sizes need not count.
     """
     if 0 < request.revision < store.compact_revision:
         return  # apply rejects it unread

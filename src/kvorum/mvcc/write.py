@@ -99,7 +99,7 @@ class WriteTxn:
         if self._changes:
             store.revision = self._main
             if self._changes >= LARGE_CHANGES:
-                store.backend.prepare_scan(KEY)
+                store.backend.prepare_scan(KEY)  # see `LARGE_CHANGES`
             if store.on_events is not None:
                 store.on_events(self._main, self._events or ())
 

@@ -40,7 +40,7 @@ def copy_database(
 def is_fresh_copy(source: DatabaseFile) -> bool:
     """Return whether `source` has no stamp, and no commit that could have freed a page.
 
-    Kvorum's snapshots are such files.
+    Kvorum's snapshots are such files. A stamp is a member's note; see `bbolt.format.Meta`.
     """
     return isinstance(source, BoltFile) and source.meta.txid == TXID and source.stamp is None
 

@@ -31,7 +31,7 @@ def unreadable(path: Path, offset: int) -> DamageError:
 
 
 def is_key_value(stored: bytes) -> bool:
-    """Return whether a value of the bucket `key` parses, as the empty one of a bump does."""
+    """Return whether a value of the bucket `key` parses. That of `--bump-revision`, b"", does."""
     try:
         KeyValue.FromString(stored)
     except DecodeError:

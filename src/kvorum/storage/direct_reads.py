@@ -46,7 +46,7 @@ class DirectFile:
                     raise unreadable(self._path, offset) from error
                 if error.errno != errno.EINVAL:
                     raise
-                count = os.preadv(self._fd, [buffer], start)  # it accepts the flag, but no read
+                count = os.preadv(self._fd, [buffer], start)  # O_DIRECT opens, but cannot read
             with suppress(ImportError, ValueError):  # no `ctypes`; or past the file's end
                 self._cached_blocks.update(_cached_blocks(self._fd, start, count))
             return buffer[skipped : min(count, skipped + size)]

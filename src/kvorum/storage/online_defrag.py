@@ -61,7 +61,7 @@ class Rewrite:
             if bucket is not KEY:
                 changed.update(rows)
                 continue
-            newest = self._newest
+            newest = self._newest  # puts above it are appended rows, which `_added` finds
             changed.update([key for key, row in rows.items() if row is None or key <= newest])
             last = max(rows)
             self._newest = max(newest, last)

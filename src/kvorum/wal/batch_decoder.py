@@ -40,7 +40,7 @@ class Run:
     entries_end: int
     """The offset after the last entry."""
     flushed: int
-    """See `WalEnd.flushed`; 0 if the run does not determine it."""
+    """The offset up to which a later batch proves an fsync (`reader.WalEnd`); 0 if unknown."""
 
     def entries(self) -> list[Entry]:
         """Decode the entries. Returns none unless all have data, and their indexes have no gap."""
@@ -79,7 +79,7 @@ def read_run(data: Data, offset: int, crc: int) -> Run | None:
     ):
         return None
     last = kinds.rfind(ENTRY)
-    batch_before = kinds.rfind(bytes((ENTRY, STATE)), 0, last)  # that batch's last entry
+    batch_before = kinds.rfind(bytes((ENTRY, STATE)), 0, last)  # the previous batch's last entry
     return Run(
         entries,
         last_state=bodies[kinds.rfind(STATE)] if count < len(kinds) else None,

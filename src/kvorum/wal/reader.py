@@ -41,7 +41,7 @@ READS_MAX: Final = 10
 
 # Called with each record's type and data; raises DecodeError to reject it.
 Take = Callable[[int, bytes], None]
-# Called with a run of records. Returns False to receive them one by one.
+# Called with records that `batch_decoder` decoded at once. Returns False to get them one by one.
 TakeRun = Callable[[Run], bool]
 
 
@@ -127,7 +127,7 @@ class ContentsCollector:
                 if place >= 0:
                     entries.append(entry)
                 else:
-                    self._start_term = entry.term if place == -1 else 0
+                    self._start_term = entry.term if place == -1 else 0  # -1 is `start` itself
             self.written_index = entry.index
         elif kind == STATE:
             self.contents.hard_state = HardState.decode(data)
@@ -455,7 +455,10 @@ def _read_closely(record: bytes, crc: int) -> tuple[int, bytes, int] | str:
 def _classify_end(
     data: torn_write.Data, offset: int, torn: str | None, *, is_last: bool
 ) -> tuple[str | None, str | None]:
-    """Classify what follows the last readable record. Returns (corruption, torn write)."""
+    """Classify what follows the last readable record, given the error there in `torn`, if any.
+
+    Returns why it is corrupt, or None; and, for a WAL that is not, its torn write, or None.
+    """
     left = len(data) - offset
     if torn is None and 0 < left < LENGTH_BYTES:
         torn = UNEXPECTED_EOF

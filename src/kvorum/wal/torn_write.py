@@ -177,9 +177,10 @@ def _frames(data: Data, offset: int) -> Iterator[tuple[int, int, bytes, int]]:
 
 
 def _is_followed_by_later_batch(kinds: list[int], *, is_entry: bool) -> bool:
-    """Check T3. If the record in question `is_entry`, its batch is known to be fsynced.
+    """Return whether `kinds`, the types after a bad record, break T3.
 
-    A snapshot record is fsynced on its own, so it counts as a batch.
+    If that record `is_entry`, its batch is known to be fsynced. A snapshot record is fsynced on its
+    own, so it counts as a batch.
     """
     entry_seen, batch_over = is_entry, False
     for kind in kinds:

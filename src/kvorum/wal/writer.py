@@ -237,7 +237,7 @@ class Wal:
             raise self._failed() from self._failure
         try:
             end = self._offset + sum([len(chunk) for chunk in chunks])
-            if end > self._filled:
+            if end > self._filled:  # write zeros ahead; see `FILL_BYTES`
                 chunks.append(_ZEROS[: max(self._segment_bytes - end, 0)])
                 self._filled = end + len(chunks[-1])
             data = b"".join(chunks)
@@ -260,7 +260,7 @@ class Wal:
     def _failed(self) -> WalFailedError:
         failure = self._failure
         assert failure is not None
-        name_files(failure)
+        name_files(failure)  # replaces `/proc/self/fd` paths; see `files.pinned`
         return WalFailedError(
             f"{self._locked[-1][0].path}: the WAL could not be written ({describe_error(failure)});"
             f" {suggest_remedy(failure)}, then restart the member"
@@ -284,7 +284,7 @@ class Wal:
             path.rename(segment.path)
             if self._fsync:
                 fsync_directory(self.directory)
-            pin(segment.path, fd)
+            pin(segment.path, fd)  # paths in the directory fail once it loses this file
         except BaseException:
             os.close(fd)
             raise

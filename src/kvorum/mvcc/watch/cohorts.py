@@ -114,7 +114,7 @@ class CohortQueue:
 
 @final
 class Sweep:
-    """One elevator over the queue. It holds a cohort only while a window takes several rounds."""
+    """One elevator over the queue. It holds a cohort while a `history` window spans rounds."""
 
     __slots__ = (
         "_first",

@@ -1,8 +1,8 @@
-"""A window of history, read once for a cohort of unsynced watchers.
+"""A window of history, read once for a cohort: the unsynced watchers at one position.
 
 Most rows concern none of them. Of such a row only the key is read, and looked up once in the index
-of all watchers. The others are framed once, and a group shares its responses. Only `prev_kv` takes
-decoding a row.
+of all watchers. The others are encoded once, as *frames*. A *group*, the watchers with the same
+range and options, shares its responses. Only `prev_kv` takes decoding a row.
 
 A window ends with the revision in which a round's limits are reached. Revisions are never split, so
 reading that last one, and building its responses, may take many rounds.

@@ -102,7 +102,7 @@ class Lane:
         if near.has_work() and (
             self._rounds % ROUNDS_PER_NEAR_ROUND == 2
             or not sweep.has_work()
-            or sweep.would_skip(near.cohort)
+            or sweep.would_skip(near.cohort)  # it would pass the cohort that `near` is serving
         ):
             return near
         self._swept_rounds += 1
@@ -112,7 +112,7 @@ class Lane:
             self.connections.move_to_end(connection)
             cohort = next(iter(connection.unsynced)).cohort
             if cohort is not None and cohort is not sweep.cohort:
-                near.detour = cohort.revision
+                near.detour = cohort.revision  # it serves this cohort once, out of order
                 return near
         return sweep
 

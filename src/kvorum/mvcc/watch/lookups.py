@@ -17,7 +17,7 @@ if TYPE_CHECKING:
 def lookup_budget(start: int, newest: int, limits: WatchLimits, sharing: int = 1) -> int:
     """Return how many keys and rows a lookup may visit; 0 if it is not worth trying.
 
-    Identical watchers are `sharing` a sweep, but each has its own lookup. So they divide this.
+    The `sharing` watchers would share one sweep, but each has its own lookup. So they divide this.
     """
     share = (newest + 1 - start) // (limits.revisions_per_lookup_row * sharing)
     return 0 if share < 2 else min(share, limits.rows_per_round_max)

@@ -38,7 +38,6 @@ _ID = Struct("<Q")
 
 
 def check_file(pages: Pages, meta: Meta) -> list[str]:
-    """Return the file's problems."""
     check = _Check(pages)
     if meta.freelist != NO_FREELIST:
         check.freelist(meta.freelist)
@@ -127,7 +126,7 @@ class _Check:
         return bucket_rows
 
     def _reach(self, page_id: int, page: Page) -> bool:
-        """Mark a page run as reachable. Returns False if it was already."""
+        """Mark a page and its overflow (`page[4]` in all) reachable. False if one already was."""
         states = self._states
         if page[4] == 1 and not states[page_id]:  # nearly always: a run of one page, not met yet
             states[page_id] = _REACHABLE

@@ -26,7 +26,7 @@ _MISLED: Final = -1
 
 @final
 class Cursor:
-    """It stays where it has found a row, because a list often needs the next one."""
+    """A position in a tree. It stays at the row last found, as a range often needs the next one."""
 
     __slots__ = (
         "_bucket",
@@ -162,7 +162,7 @@ class Cursor:
         return next(leaves_from(self._pages, self._root, key))[1]
 
     def _is_gap_sound(self, key: bytes, place: int) -> bool:
-        """Return whether the rows on both sides of an absent key's place are sound."""
+        """Return whether the rows on both sides of an absent key's place match their checksums."""
         if self._leaf == NO_PAGE:
             return True
         page = self._read_leaf_of(key)

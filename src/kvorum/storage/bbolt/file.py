@@ -40,7 +40,7 @@ class _Bucket:
     __slots__ = ("inline", "owner", "root")
 
     def __init__(self, root: int, inline: list[Row], owner: int) -> None:
-        self.root, self.inline, self.owner = root, inline, owner
+        self.root, self.inline, self.owner = root, inline, owner  # `owner` is its ID in `Owners`
 
 
 class BoltFile:

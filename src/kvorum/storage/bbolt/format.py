@@ -133,7 +133,6 @@ def type_name(flags: int) -> str:
 
 
 def is_page_size(size: int) -> bool:
-    """Return whether `size` is a valid page size."""
     return PAGE_BYTES_MIN <= size <= PAGE_BYTES_MAX and size & (size - 1) == 0
 
 

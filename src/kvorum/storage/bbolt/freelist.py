@@ -17,7 +17,7 @@ BLOCK_PAGES: Final = 4096
 
 
 class Freelist:
-    """Allocates the runs of pages for one commit after another."""
+    """Allocates runs of consecutive pages for one commit after another. `run` is their length."""
 
     def __init__(self, high_water: int) -> None:
         """Begin with all data pages free; `claim` those in use."""

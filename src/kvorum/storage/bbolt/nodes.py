@@ -89,7 +89,7 @@ class TreeLoader:
         for place in places:
             page_id, low, high, depth = place
             kind, page = self._pages.read(page_id, low, high)
-            self._claim(page_id, page[4])
+            self._claim(page_id, page[4])  # the page count, overflow pages included
             if kind == BRANCH:
                 keys, below = branch_children(page_id, page)
                 children = yield from self._load(places_below(place, keys, below))

@@ -1,4 +1,4 @@
-"""Reads the sound rows of a damaged bbolt file, and says where others are missing."""
+"""Reads the sound rows (see `pages`) of a damaged bbolt file, and says where others are missing."""
 
 from collections.abc import Iterator
 from contextlib import suppress

@@ -91,7 +91,7 @@ def _walk_leaves(
         if page_id < len(met) and met[page_id]:  # before its bounds, which it then fails as well
             raise BadPage(page_id, "multiple references")
         kind, page = pages.read(page_id, low, high)
-        run = page[4]
+        run = page[4]  # the page count, overflow pages included
         for one in range(page_id, page_id + run):
             if met[one]:
                 raise BadPage(page_id, "multiple references")
@@ -116,7 +116,6 @@ def _children_from(place: Place, page: Page, start: bytes) -> list[Place]:
 
 
 def find(pages: Pages, root: int, key: bytes, bucket: bytes) -> bytes | None:
-    """Return the value of one key."""
     place: Place = root, b"", None, 0
     while True:
         page_id, low, high, _ = place

@@ -128,7 +128,7 @@ class LmdbFile:
                 pages.damaged(0, f"{cursor.found_count} tails, but {cursor.table.entries} noted")
 
     def _tail_cursors(self, table: Table) -> list[ForwardCursor]:
-        if table is not self._tables.get(KEY.name):
+        if table is not self._tables.get(KEY.name):  # only its values are split; see `split_values`
             return []
         return [ForwardCursor(self._pages, one) for one in self._tail_tables]
 
