@@ -128,7 +128,6 @@ def check_allowed_names(config: Config) -> None:
 
 
 def _check_tls_files(config: Config) -> None:
-    """Reject `https` URLs without a certificate."""
     if not (config.cert_file or config.auto_tls):
         for url in (*config.listen_client_urls, *config.listen_client_http_urls):
             if parse_url(url).secure:

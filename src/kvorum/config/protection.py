@@ -90,7 +90,7 @@ def demands_of_keys(unknown: Mapping[str, Any], flags: Container[str]) -> Iterat
 
 
 def demands_of(name: str, value: Any, setting: str, default: Check | None = None) -> list[Demand]:
-    """Return what a setting asks for, by its name in the style of a flag. At most one check."""
+    """Return the check that a flag-style `name` asks for, else `default`; none if it is unset."""
     check = next((check for check in Check if re.search(check.value, name)), default)
     port = "peer" if "peer" in name.partition(".")[0] else "client"
     return [Demand(port, check, setting)] if check and _is_set(value) else []

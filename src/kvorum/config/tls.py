@@ -142,7 +142,6 @@ def check_tls(config: TlsOptions) -> None:
 
 
 def _check_rules(config: TlsOptions) -> None:
-    """Reject mutually exclusive options."""
     if config.peer_cert_allowed_cn and config.peer_cert_allowed_hostname:
         raise ConfigError(
             "--peer-cert-allowed-cn and --peer-cert-allowed-hostname are mutually exclusive"

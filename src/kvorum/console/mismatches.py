@@ -27,7 +27,7 @@ class Mismatches:
     def record(
         self, view: ClusterView, comparison: Comparison, findings: Sequence[Finding]
     ) -> None:
-        """Take the findings of a comparison of the healthy members."""
+        """Replace the mismatches of the compared (healthy) members, unless it was inconclusive."""
         if not (comparison.verdict.is_same or comparison.verdict.is_diverged):
             return
         compared = frozenset(member.id for member in view.healthy)

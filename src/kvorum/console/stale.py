@@ -6,7 +6,7 @@ from kvorum.proto.rpc_pb2 import RangeRequest, RangeResponse, TxnRequest, TxnRes
 
 
 class SerializableKV(CheckedKV):
-    """Reads that bypass Raft."""
+    """Makes every read serializable. `CheckedKV` checks the cluster ID of the response."""
 
     __slots__ = ()
 

@@ -65,7 +65,6 @@ class LineQueue:
         _queues.add(self)
 
     def put(self, line: bytes) -> None:
-        """Queue a line, or drop it if the queue is full."""
         with self._lock:
             if self._queued_bytes > MAX_QUEUED_BYTES:
                 self.dropped += 1

@@ -215,7 +215,6 @@ def _timestamp() -> str:
 
 
 def _plain(value: Any) -> Any:
-    """Convert a value to JSON-serializable types."""
     if isinstance(value, _PLAIN):
         return value
     if isinstance(value, dict):
@@ -271,8 +270,6 @@ _STDLIB_LEVELS = {
 
 
 class _LibraryHandler(logging.Handler):
-    """Forwards `logging` records to a `Logger`."""
-
     def __init__(self, logger: Logger) -> None:
         super().__init__()
         self._logger = logger

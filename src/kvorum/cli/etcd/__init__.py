@@ -13,7 +13,6 @@ PROXY_COMMANDS = ("gateway", "grpc-proxy")
 
 
 def main() -> None:
-    """Run the `etcd` console script."""
     if sys.platform != "linux":
         sys.exit(f"Error: etcd needs Linux, and cannot run on {sys.platform}")
     die_of_interrupts()

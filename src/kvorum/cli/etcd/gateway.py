@@ -53,7 +53,6 @@ FILES_OF_A_CLIENT: Final = 2
     "time before an unreachable endpoint is retried  [default: 1m0s]",
 )
 def start(call: Context) -> None:
-    """Run the gateway until a signal terminates it."""
     log = early_logger()
     route_warnings(log)
     if call.get_int("retry-delay") <= 0:

@@ -41,7 +41,6 @@ from kvorum.tls.self_signed import self_signed_pair
 
 @command("start", "", "Start the gRPC proxy")
 def start(call: Context) -> None:
-    """Run the gRPC proxy until a signal terminates it."""
     log = early_logger()
     route_warnings(log)
     if call.get_bool("debug"):
@@ -248,7 +247,7 @@ async def _serve(call: Context, sockets: Sockets, log: Logger) -> signal.Signals
         loop.add_signal_handler(number, on_signal, number)
     endpoints = asyncio.wrap_future(start_call(lambda: _endpoints(call, log)))
     await asyncio.wait((endpoints, signalled), return_when=asyncio.FIRST_COMPLETED)
-    if endpoints.cancel():
+    if endpoints.cancel():  # still unfinished, so the signal came first
         return signalled.result()
     client, tls = _client(call, endpoints.result(), log)
     proxy = Proxy(

@@ -34,7 +34,6 @@ GRPC_PROXY = Group(
 
 
 def run(line: Sequence[str]) -> int:
-    """Run a command line and return the exit code."""
     return run_program(ROOT, line)
 
 

@@ -32,6 +32,6 @@ def set_title(name: str, arguments: Sequence[str]) -> None:
         with (_SELF / "mem").open("r+b", buffering=0) as memory:
             if os.pread(memory.fileno(), len(original), start) != original:
                 return
-            create_memfd(ORIGINAL_COMMAND_LINE, original)  # stays open
+            create_memfd(ORIGINAL_COMMAND_LINE, original)  # stays open, for `upgrade` to read
             os.pwrite(memory.fileno(), title.ljust(len(original), b"\0"), start)
         (_SELF / "comm").write_text(name)

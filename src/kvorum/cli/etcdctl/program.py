@@ -14,7 +14,6 @@ def main() -> None:
 
 
 def run(line: Sequence[str]) -> int:
-    """Run a command line and return the exit code."""
     version = os.environ.get("ETCDCTL_API", "")
     if version not in {"", "3"}:
         write_error(f"unsupported API version: {version}\n")

@@ -49,11 +49,10 @@ class Session:
 
     @property
     def timeout_s(self) -> float:
-        """The value of `--command-timeout`."""
         return self.settings.command_timeout_s
 
     async def follow[T](self, steps: Steps[T], pending: Call | None = None) -> T:
-        """Make the calls of `steps`, from the one that it has already yielded, if any."""
+        """Make the calls of `steps` and return its result. `pending` is one already yielded."""
         try:
             call = pending or next(steps)
             while True:

@@ -206,6 +206,7 @@ def _look_up(host: str, port: int, end_s: float) -> list[Any]:
 
 
 def _needs_library(settings: Settings) -> bool:
+    """Return whether a setting needs a feature that the blocking connections lack."""
     return bool(
         not settings.endpoints
         or (settings.hex and settings.write_out in HEX_FORMS)

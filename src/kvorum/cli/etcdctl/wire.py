@@ -164,6 +164,7 @@ class _Message:
 
 
 def _default(kind: Any) -> object:
+    """Return the value of an absent field. `kind` is its type in a `Schema`."""
     if isinstance(kind, list):
         return []
     return kind() if callable(kind) else _Message(kind, b"")

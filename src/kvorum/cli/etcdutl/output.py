@@ -45,7 +45,6 @@ def check_format(form: str) -> None:
 
 
 def unsupported_format(form: str) -> CommandError:
-    """Return the error for an output format that the command does not support."""
     return CommandError(Exit.BAD_FEATURE, f"{form} not supported as output format")
 
 

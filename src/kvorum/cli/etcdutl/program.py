@@ -14,5 +14,4 @@ def main() -> None:
 
 
 def run(line: Sequence[str]) -> int:
-    """Run a command line and return the exit code."""
     return run_program(ROOT, line)

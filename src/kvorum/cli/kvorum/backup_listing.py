@@ -1,4 +1,7 @@
-"""The output of `kvorum backup --list` and `--verify`. `restore` accepts each value as printed."""
+"""The output of `kvorum backup --list` and `--verify`. `restore` accepts each value as printed.
+
+A lineage is the backups of one history of one cluster: see `kvorum.ops.backup.catalog.lineage`.
+"""
 
 from collections.abc import Iterator
 

@@ -36,7 +36,7 @@ class LocalNode:
         )
 
     def run(self, work: Work) -> None:
-        """Like `run_operation`."""
+        """Like `run_operation`, with the Pod's connection flags, also in printed commands."""
         commands: PrintedCommands | None = None
 
         def complete(text: str) -> str:

@@ -11,5 +11,4 @@ def main() -> None:
 
 
 def run(line: Sequence[str]) -> int:
-    """Run a command line and return the exit code."""
     return run_program(ROOT, line)

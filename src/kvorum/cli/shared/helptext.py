@@ -51,6 +51,7 @@ def global_options(root: Group) -> str:
 
 
 def _leaves(group: Group, path: str) -> Iterator[tuple[str, str]]:
+    """Yield the full name and the summary of each visible command below a group."""
     for name in group.names:
         below = group.child(name)
         if isinstance(below, Group):

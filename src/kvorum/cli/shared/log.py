@@ -34,7 +34,6 @@ class LogLine:
         self._fields.append((name, value))
 
     def text(self) -> str:
-        """Return the line, including the newline."""
         return json.dumps(dict(self._fields), ensure_ascii=False, separators=(",", ":")) + "\n"
 
 

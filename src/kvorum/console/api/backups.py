@@ -1,4 +1,7 @@
-"""The Backups view: whether the cluster is protected, and the command that restores it."""
+"""The Backups view: whether the cluster is protected, and the command that restores it.
+
+A lineage is the backups of one history of one cluster: see `kvorum.ops.backup.catalog.lineage`.
+"""
 
 import os
 import shlex

@@ -40,6 +40,7 @@ class Origin:
 
     cluster_id: str
     witness: str
+    """A fingerprint of its data; see `console.witness`."""
     oldest_revision: int
     """0 for a measurement without the history."""
     name: str = field(default_factory=partial(secrets.token_hex, 4))

@@ -97,6 +97,7 @@ async def _find_restore(call: Call) -> Document | None:
 
 
 async def _find_value(call: Call, digest: str) -> Document | None:
+    """Return a write's result if the key has been given the value of `digest` since it was read."""
     kv = await fetch(call)
     if kv and kv.mod_revision > call.number("mod_revision") and digest_of(kv) == digest:
         return {"revision": kv.mod_revision, "key": format_key(kv.key)}

@@ -151,7 +151,6 @@ def _paced(per_second: int) -> Iterator[float]:
 
 
 async def _tick(bar: Bar) -> None:
-    """Advance the progress bar once per second."""
     started_s = perf_counter()
     while bar.done < SECONDS - 1:
         await asyncio.sleep(REFRESH_S)
@@ -161,6 +160,7 @@ async def _tick(bar: Bar) -> None:
 
 
 def _report_verdict(load: Load, results: Results) -> bool:
+    """Print how the run compares with each limit, and return whether it has passed."""
     passed = not results.errors
     if results.errors:
         _print_errors(results)

@@ -39,7 +39,6 @@ class Results:
 
     @property
     def deviation_s(self) -> float:
-        """Standard deviation of the latencies."""
         count = len(self.latencies_s)
         if count == 0:
             return 0.0
@@ -67,7 +66,7 @@ def random_key(prefix: bytes) -> bytes:
 async def put_all(
     senders: list[Client], turns: Iterator[float], prefix: bytes, done: Callable[[], None]
 ) -> Results:
-    """Send one put for each of the ascending start times in `turns`."""
+    """Send a put at each ascending `perf_counter` time in `turns`, calling `done` after each."""
     results = Results()
     started_s = perf_counter()
 

@@ -36,7 +36,7 @@ def elect(call: Context) -> None:
     name = to_bytes(call.args[0])
 
     async def body(session: Session) -> None:
-        session.client.claims.counts_every_key = True
+        session.client.claims.counts_every_key = True  # wait for any key under the name, as stock
         opened = session.client.session()
         async with until_interrupted(opened) as interrupted:
             election = opened.election(name)
@@ -65,6 +65,7 @@ async def _lead(
     interrupted: asyncio.Event,
     opened: ClientSession,
 ) -> None:
+    """Print the won election's key, and resign on a signal. Fail if the session ends first."""
     session.display.get(await session.client.kv.get(hold.key, timeout_s=None))
     if await unless_interrupted(interrupted, opened.wait_done()) is not None:
         raise CommandError(Exit.ERROR, "elect: session expired")

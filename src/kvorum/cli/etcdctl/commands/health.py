@@ -11,6 +11,7 @@ HEALTH_KEY = b"health"
 
 @command("health", "", "Check the health of each endpoint")
 def health(call: Context) -> None:
+    """Try blocking connections, which start faster. Only `check_health` reports a failure."""
     settings = load_settings(call)
     if call.get_bool("cluster") or not show_if_healthy(settings, HEALTH_KEY):
         check_health(call, settings)

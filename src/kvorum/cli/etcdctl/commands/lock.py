@@ -44,7 +44,7 @@ def lock(call: Context) -> None:
     async def body(session: Session) -> None:
         # A command may take any time to end.
         grace_s = None if words else RELEASE_S_MAX
-        session.client.claims.counts_every_key = True
+        session.client.claims.counts_every_key = True  # wait for any key under the name, as stock
         opened = session.client.session(ttl_s=call.get_int("ttl"))
         async with until_interrupted(opened, grace_s) as interrupted:
             hold = await unless_interrupted(interrupted, opened.lock(name).acquire())
@@ -74,6 +74,7 @@ async def until_interrupted(
 async def _keep(
     session: Session, opened: ClientSession, hold: MutexHold, interrupted: asyncio.Event
 ) -> None:
+    """Print the held lock's key, and release it on a signal. Fail if the session ends first."""
     response = await session.client.kv.get(hold.key, timeout_s=None)
     if not response.kvs:
         raise CommandError(Exit.ERROR, "lock lost on init")

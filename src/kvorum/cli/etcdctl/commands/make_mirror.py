@@ -122,7 +122,6 @@ class _Copying:
         self._written = 0
 
     async def report_progress(self) -> None:
-        """Periodically print the number of keys written."""
         while True:
             await asyncio.sleep(REPORT_S)
             write_text(f"{self._written}\n")

@@ -39,7 +39,6 @@ class WatchArguments:
         return ""
 
     def key_range(self) -> tuple[bytes, bytes]:
-        """Return `(key, range_end)`."""
         key = to_bytes(self.words[0])
         if self.prefix:
             return prefix_range(key)

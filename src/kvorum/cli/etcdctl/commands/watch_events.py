@@ -59,6 +59,7 @@ async def follow(session: Session, watcher: Watcher, command: Sequence[str]) -> 
 
 
 def _print_end(session: Session, watcher: Watcher, error: WireError) -> None:
+    """Print why a watch ended. Unless it was compacted, it is shown as never created."""
     last = watcher.last_response
     reason = error.message
     if last is not None and last.cancel_reason:

@@ -38,7 +38,7 @@ def show_status(call: Context) -> None:
 def _status_result(found: SnapshotStatus) -> Result:
     """Format the status like the etcdutl of the file's version; see docs/reference/etcdctl.md."""
     hash_, revision, size_bytes = found.hash, found.revision, found.total_size_bytes
-    keys = found.living_keys if found.version else found.total_keys
+    keys = found.living_keys if found.version else found.total_keys  # no version: before 3.6
     cells = (f"{hash_:x}", str(revision), str(keys), format_size(size_bytes))
     json = {"hash": hash_, "revision": revision, "totalKey": keys, "totalSize": size_bytes}
     fields = {"Hash": hash_, "Revision": revision, "Keys": keys, "Size": size_bytes}

@@ -72,7 +72,6 @@ def _crl_variables(stack: ExitStack) -> dict[str, str]:
 
 
 def _read_release() -> tuple[Release, int]:
-    """Return the Pod's release, and its ordinal."""
     pod = _require_variable("ETCD_NAME")
     peer_url = _require_variable("ETCD_INITIAL_ADVERTISE_PEER_URLS")
     client_url = _require_variable("ETCD_ADVERTISE_CLIENT_URLS")

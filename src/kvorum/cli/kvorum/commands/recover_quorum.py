@@ -60,7 +60,6 @@ def recover_quorum(call: Context) -> None:
 
 
 async def _print_steps(operation: Operation) -> None:
-    """Print the surviving members and the recovery steps."""
     for name in sorted({"wal-dir", "copy-dir", BUMP} & operation.call.flag_set.changed):
         raise ConfigError(f"--{name} needs --data-dir")
     try:

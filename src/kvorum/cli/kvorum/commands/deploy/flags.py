@@ -37,7 +37,6 @@ image_flag = flag("image", STRING, IMAGE, f"the Kvorum container image  [default
 def flag_group[OwnerT: Callable[..., None]](
     *flags: Callable[[Any], Any],
 ) -> Callable[[OwnerT], OwnerT]:
-    """Return one decorator that adds all of `flags`."""
     return lambda owner: reduce(lambda flagged, add: add(flagged), flags, owner)
 
 
@@ -54,7 +53,6 @@ unit_flags = flag_group(
 
 @contextmanager
 def usage_errors() -> Iterator[None]:
-    """Report a ConfigError as a usage error."""
     try:
         yield
     except ConfigError as error:

@@ -181,6 +181,7 @@ def _emit_member_file(
     is_36: bool = False,
     following: str,
 ) -> None:
+    """Emit a `systemd` or `pod` file. `tls_flags_of` takes a name; `following` is the next step."""
     scheme = "http" if call.get_bool("insecure") else "https"
     members = dict(_parse_member(word, scheme) for word in call.own_args or EXAMPLE)
     name = call.get_str("name") or next(iter(members))

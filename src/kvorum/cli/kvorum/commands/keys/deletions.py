@@ -1,4 +1,7 @@
-"""`kvorum keys deletions`: what was deleted, when and where."""
+"""`kvorum keys deletions`: what was deleted, when and where.
+
+A `Gap` is the revisions `(low, high]`, whose changes are unknown. A root is an API server's prefix.
+"""
 
 from collections import Counter
 
@@ -100,6 +103,7 @@ async def _deletions(operation: Operation) -> None:
 
 
 async def _describe(history: History, burst: list[Deletion]) -> dict[str, str | None]:
+    """Return the line of a burst: the deletions of one place, without a long pause."""
     began, namespace = min(one.began for one in burst), namespace_of(burst[0])
     revisions = [one.revision for one in burst]
     # Not from `began`, which for a stuck deletion may be compacted, or lie before other lines.

@@ -62,7 +62,6 @@ class ObjectFormatter:
         self.shows_secrets = bool(call.flag_set.values.get("show-secrets"))
 
     def difference(self, change: Difference) -> str:
-        """Format an added, deleted or changed object."""
         mark = "+" if change.before is None else "-" if change.after is None else "~"
         there = change.after or change.before
         assert there is not None

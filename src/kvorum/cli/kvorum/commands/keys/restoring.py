@@ -1,4 +1,8 @@
-"""Writes what `kvorum keys undelete` and `rollback` have planned."""
+"""Writes what `kvorum keys undelete` and `rollback` have planned.
+
+An object is a key of Kubernetes, and a root is an API server's prefix. A `Planned` is a change,
+with the reason to skip it or None. `SealedKeys` keeps key-value pairs in a temporary file.
+"""
 
 import asyncio
 import shlex
@@ -195,12 +199,14 @@ class Restorer:
                 self.report.add_loss(loss)
 
     def finish(self, done: str, expected: Sequence[Skip], *, only_puts: bool = False) -> None:
+        """Report, and fail for a skip that is not `expected`. `done` is a verb: `restored`."""
         if self.needs_restart:
             self.report.note(RESTART)
         self.report.finish(only_puts=only_puts)
         self.report.require_all(done, (*expected, Skip.OTHER))
 
     def _add(self, batch: Batch, *, has_undo: bool) -> None:
+        """Report a batch. If only missing keys are created, a conflict just means a newer value."""
         is_newer = batch.skip is Skip.CONFLICT and not self._overwrites
         self.report.add(replace(batch, skip=Skip.NEWER) if is_newer else batch, has_undo=has_undo)
 

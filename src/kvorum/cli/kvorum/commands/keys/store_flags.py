@@ -107,7 +107,6 @@ async def revision_of(operation: Operation, history: History, side: str) -> int:
 
 
 def since_ms(call: Context) -> int:
-    """Return the time of --since."""
     try:
         duration_ms = parse_duration_ns(call.get_str("since")) // NS_PER_MS
     except GoParseError:
@@ -118,7 +117,7 @@ def since_ms(call: Context) -> int:
 
 
 async def search_limit(operation: Operation, history: History, default_ms: int = 0) -> int:
-    """Return the revision back to which one key's deletion is searched; 0 for no limit."""
+    """Return the revision of --since, or of `default_ms` ago, at which a search ends; 0: none."""
     if (archive := history.archive) is None:
         return 0
     if not is_given(operation.call, "since"):

@@ -1,4 +1,9 @@
-"""`kvorum keys undelete`: bring back deleted keys, or a Kubernetes namespace."""
+"""`kvorum keys undelete`: bring back deleted keys, or a Kubernetes namespace.
+
+A selection's `point` is the revision of --to-revision or --to-time, or 0. An archive is the opened
+--store; it is foreign if its revisions are not the cluster's. `named_revision` is the last revision
+of a foreign archive or a snapshot file, and otherwise 0.
+"""
 
 import re
 from contextlib import suppress
@@ -247,7 +252,7 @@ async def _report_search(
     point: int,
     end: int,
 ) -> None:
-    """Say what a search has chosen, and how far it got. The cluster's history has no times."""
+    """Report `point`, the revision that is restored, and `end`, which `_select` has returned."""
     report = restorer.report
     if selection.point or selection.revisions:
         if point < selection.point:
@@ -256,7 +261,7 @@ async def _report_search(
     if not selection.is_prefix:
         oldest = await oldest_revision(history.client, selection.keys)
         report.fields["compact_revision"] = oldest if oldest > FIRST_REVISION else 0
-        if history.archive and point:
+        if history.archive and point:  # the cluster's history has no times
             time_ms = await history.time_of(point + 1)
             when = f", before the deletion at {format_time(time_ms)}" if time_ms else ""
             when = ", the last of this backup" if point == history.named_revision else when

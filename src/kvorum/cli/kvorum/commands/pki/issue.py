@@ -38,8 +38,6 @@ kubeadm's file names; `apiserver` issues the Kubernetes API server's client cert
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class _Pair:
-    """A certificate and key to issue."""
-
     cert: Path
     common_name: str
     node: str = ""
@@ -109,7 +107,6 @@ def _pairs(kind: str, words: list[str], directory: Path) -> Iterator[_Pair]:
 
 
 def _parse_name(word: str) -> tuple[str, tuple[str, ...]]:
-    """Split `NAME=HOST,…` into the name and the hosts."""
     name, _, hosts = word.partition("=")
     if not name or "/" in name or name.startswith(".") or name == "ca":
         raise bad_args(f"invalid certificate name {name!r}")
