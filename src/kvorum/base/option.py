@@ -138,7 +138,6 @@ def listed(given: Iterable[str]) -> tuple[str, ...]:
 
 
 def flag_name(field_name: str, option: Option) -> str:
-    """Return the name of an option's flag."""
     if option.flag:
         return option.flag
     for unit in _UNITS:

@@ -223,7 +223,7 @@ class LeaseRevoker:
         with suppress(LeaseNotFoundError):
             await self._transport.unary(LEASE_REVOKE, request, timeout_s=timeout_s, first=first)
         self._revoked_at_s = monotonic()
-        self._patience.on_response()
+        self._patience.on_response()  # restarts the time budget of `client.patience`
         if self._calls_count:
             self._slots.release()  # without an acquire, which adds a slot: see `FIRST_SLOTS`
 
@@ -262,6 +262,7 @@ class LeaseRevoker:
             return
 
     def _defer(self, lease_id: int, error: WireError) -> None:
+        """Retry in the background after a transient error. Otherwise let the lease expire."""
         if not isinstance(error, TransientError):
             _log.warning("lease %x was not revoked, and will expire: %r", lease_id, error)
             return

@@ -45,11 +45,11 @@ class ListWatch[VersionT: Version]:
         self._keep, self._on_list = keep, on_list
         self._backoff = client.transport.backoff()
         self._recovery: asyncio.Task[None] | None = None
-        """A task of its own, or each short `receive` would have to start over."""
+        """Runs `_recover`: in a task, or each cancelled `receive` would have to start over."""
         self._checks: ResumeChecks | None = None
         self._is_stopped = False
         self.history = KnownHistory()
-        """That of the last list, and of all watchers since."""
+        """The cluster ID, revision and term that the last list and later watchers have seen."""
         self.watcher: Watcher | None = None
         self.contents: dict[bytes, VersionT] = {}
         self.revision = 0

@@ -46,7 +46,7 @@ class OwnedLease:
     def end(self) -> asyncio.Task[None]:
         """Stop the renewals now, and revoke the lease.
 
-        The returned task ends with the revocation, or with the client's patience.
+        The returned task ends with the revocation, or with the budget of `client.patience`.
         """
         if self._keep_alive is not None:
             self._keep_alive.cancel()

@@ -2,7 +2,8 @@
 
 Those are the waits for the release of a lock, the revocation of a lease and the update of a
 registration. Each goes on in the background if its caller stops waiting. With a timeout for each,
-a program that ends in an outage would wait once for everything that it has open.
+a program that ends in an outage would wait once for everything that it has open. A *stop* is a
+call of `Election.stop`, which an exit usually follows.
 """
 
 import asyncio

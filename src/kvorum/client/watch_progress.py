@@ -47,7 +47,7 @@ def is_reliable_version(version: str) -> bool:
 
 
 async def has_reliable_progress(transport: Transport, endpoint: str, member_id: int) -> bool | None:
-    """Ask a member for its version. Return None if it is worth asking again."""
+    """Return whether a member's version sends progress in order, or None to ask again later."""
     try:
         status = await transport.unary(
             STATUS,

@@ -172,7 +172,7 @@ class WatchStream:
 
     async def _connect_and_serve(self) -> None:
         may_find_leader = len(self._transport.ring) > self._no_leader_count
-        self._asks_for_leader = self.require_leader or may_find_leader
+        self._asks_for_leader = self.require_leader or may_find_leader  # see the module docstring
         metadata = REQUIRE_LEADER if self._asks_for_leader else ()
         stream = await self._transport.open_stream(WATCH, metadata)
         try:
@@ -206,6 +206,7 @@ class WatchStream:
         return [*self._pending.values(), *self._running.values(), *self._paused]
 
     def _fail_impatient(self, error: NoLeaderError) -> None:
+        """Fail the watchers that do not wait for a leader."""
         for watcher in self._watchers():
             if not watcher.waits_for_leader:
                 self._paused.discard(watcher)
@@ -313,7 +314,7 @@ class WatchStream:
                     await self._outgoing.wait()
 
     async def _tick(self, stream: _Stream) -> None:
-        """Advance idle watches. Return if the member may be cut off without saying so."""
+        """Request progress for idle watches. Return, to reconnect, if no leader was asked for."""
         transport, progress = self._transport, self._progress
         while True:
             await asyncio.sleep(transport.options.watch_progress_interval_s)
@@ -426,7 +427,7 @@ class WatchStream:
                 self._pause_if_slow(running)
 
     def _on_progress(self, response: WatchResponse) -> None:
-        progress = self._progress
+        progress = self._progress  # `watch_progress.Progress` explains its flags
         progress.responses_count += 1
         progress.is_awaited = False
         for watcher in self._running.values():

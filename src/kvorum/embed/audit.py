@@ -10,11 +10,7 @@ from kvorum.rpc.audit.log import AuditLog
 
 
 class Auditing:
-    """An open audit log file.
-
-    Attributes:
-        log: Records the requests.
-    """
+    """An open audit log file, in which `log` records the requests."""
 
     def __init__(self, config: Config, log: Logger) -> None:
         rotation = parse_rotation(config.log_rotation_config_json)

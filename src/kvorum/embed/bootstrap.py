@@ -173,6 +173,7 @@ async def _check_not_bootstrapped(
 async def _join(
     config: Config, named: InitialMembers, queries: HttpPeerApiClient, log: Logger
 ) -> tuple[Bootstrap, Member]:
+    """Return the running cluster and our member in it, if `named` matches its members."""
     check_named(named, config.name)
     check_distinct(named)
     others = [url for name, urls in named.items() if name != config.name for url in urls]
@@ -202,6 +203,7 @@ async def _join(
 async def _cluster_of(
     urls: Sequence[str], queries: HttpPeerApiClient
 ) -> tuple[int, list[dict[str, Any]]]:
+    """Return the cluster ID and the member records from the first URL that responds."""
     for url in urls:
         try:
             return await queries.members([url])

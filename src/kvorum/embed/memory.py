@@ -35,5 +35,4 @@ def lock_memory() -> None:
 
 
 def unlock_memory() -> None:
-    """Undo `lock_memory`."""
     ctypes.CDLL(None).munlockall()

@@ -13,7 +13,6 @@ from kvorum.server.interfaces.peers import RaftHandler
 def peer_options(
     config: Config, security: Security, member_id: int, cluster_id: int
 ) -> PeerOptions:
-    """Build the options of the peer protocol."""
     return PeerOptions(
         config=config,
         member_id=member_id,
@@ -25,7 +24,6 @@ def peer_options(
 def peer_requests(
     config: Config, security: Security, member_id: int = 0, cluster_id: int = 0
 ) -> HttpPeerApiClient:
-    """Build the client for the peers' HTTP API."""
     options = peer_options(config, security, member_id, cluster_id)
     # A leader with the same open-file limit needs room for its other followers, and for Raft.
     limit = reserved_connections_max() // 4

@@ -52,7 +52,7 @@ async def _force_new_cluster(data_dir: str, wal_dir: str, version: str) -> None:
     # Only the WAL may change the data, or the result could not be compared with the original. A
     # stopping member leaves compactions to its next start, and only a leader expires leases.
     server.stopping.set()
-    server.node.start(at_once=False)
+    server.node.start(at_once=False)  # applies the committed entries, without a campaign
     if server.failed.done():
         server.failed.result()  # raises the failure
     server.state.caught_up()

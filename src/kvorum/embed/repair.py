@@ -124,7 +124,8 @@ class Repair:
         peers.sort(key=lambda member: member.id == server.node.leader_id())  # spare the leader
         await asyncio.to_thread(self._check_allowed, peers, snap_dir)
         await _check_quorum_without_us(server, options)
-        # The WAL must still begin at or before the copy's index when the member stops.
+        # The WAL must still begin at or before the copy's index when the member stops. So
+        # `hold` suspends Raft snapshots, and returns the last one's index, the least for a copy.
         index_min = server.snapshotter.hold()  # after a success, the restart ends the hold
         try:
             copy = await self._fetch(peers, options, snap_dir, index_min)
@@ -140,7 +141,7 @@ class Repair:
     # A member that has failed, or is stopped.
 
     async def peers_after(self, error: BaseException) -> list[Member]:
-        """Return whom to ask after a fatal error. Raises that, unless a repair may remedy it."""
+        """Return the peers to ask for a copy. Raises `error` unless a repair may remedy it."""
         if (damage := _damage_in(error)) is None:
             raise error
         config = self._config
@@ -199,6 +200,7 @@ class Repair:
         return copy.stored
 
     def _stored_options(self) -> PeerOptions:
+        """Return the peer options with the IDs in the WAL, for a member that is stopped."""
         ids = Metadata.FromString(read_metadata(self._config.wal_path))
         return peer_options(self._config, self._security, ids.NodeID, ids.ClusterID)
 

@@ -48,11 +48,7 @@ _PROPAGATED: Final = (b"traceparent", b"tracestate", b"baggage")
 
 
 class Tracing:
-    """A tracer provider that exports to a collector.
-
-    Attributes:
-        tracer: Creates the spans.
-    """
+    """A tracer provider that exports to a collector. `tracer` creates the spans."""
 
     def __init__(self, provider: Any) -> None:
         self._provider = provider

@@ -67,7 +67,7 @@ class Tuning:
         gc.set_threshold(*GC_THRESHOLDS)
         self._undo.enter_context(collecting_garbage())
         trim_heap()  # also loads `ctypes`, which could fail once the member serves
-        bytes(REUSED_BYTES)  # see REUSED_BYTES
+        bytes(REUSED_BYTES)  # allocated and freed at once, which raises glibc's threshold
 
 
 TUNING: Final = Tuning()

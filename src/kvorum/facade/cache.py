@@ -152,7 +152,7 @@ class AsyncCache[T: str | bytes = str](Resource, Mapping[T, T]):
 
     def _apply(self, changes: list[Change]) -> None:
         decode, outside = self._codec.decode, self._codec.namespace.prefix
-        if self._prefix == outside:  # that key would have no name
+        if self._prefix == outside:  # the key that equals the namespace would have an empty name
             changes = [change for change in changes if change.key != outside]
         try:
             update = {c.key: None if c.new is None else decode(c.new.value) for c in changes}

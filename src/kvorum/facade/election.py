@@ -1,4 +1,8 @@
-"""`AsyncElection`: a candidate that campaigns, leads and stops."""
+"""`AsyncElection`: a candidate that campaigns, leads and stops.
+
+A *term* is one win of the election, not Raft's. Its key is a `Claim`, and each call of `lead` gets
+a new hold of that key. `AsyncHold` explains how a hold is lost, dismissed or retired.
+"""
 
 import asyncio
 from collections.abc import Awaitable, Callable, Iterator
@@ -116,7 +120,7 @@ class AsyncElection(AsyncLock):
             await self._unless_stopped(partial(recovery.pause, problem))
 
     async def _serve[R](self, claim: Claim, lead: Callable[[AsyncHold], Awaitable[R]]) -> R | None:
-        """Call `lead`, again after each transient error. Raise why the term must end early."""
+        """Return `lead`'s result, retrying it after transient errors. Raise to end the term."""
         pause_s_max = min(RETRY_PAUSE_S_MAX, self._ttl_s / 4)
         # `failing_s` adds up the failed calls and the pauses since `lead` last worked. At half the
         # TTL the error is raised, so that another candidate gets a turn.
@@ -154,7 +158,7 @@ class AsyncElection(AsyncLock):
 
     async def _unless_stopped[R](self, wait: Callable[[], Awaitable[R]]) -> R | None:
         """Return the result of `wait`, or None as soon as the candidate is stopped."""
-        # The second interruption ends the wait for the clean-up after the first.
+        # A stop cancels `wait` at once (inner scope), and its clean-up after `LEAVE_S_MAX` (outer).
         async with self._stops.scope(LEAVE_S_MAX), self._stops.scope():
             if not self._is_stopped:
                 async with self._context.until_closed():

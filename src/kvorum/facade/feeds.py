@@ -177,7 +177,7 @@ class InitialFeed[T: str | bytes = str](_ListFeed[_Version, T]):
             events.append(event := self._codec.event(kv, deleted=new is None))
             if old is not None and old.value is not None:
                 event.prev_value = self._codec.decode(old.value)
-        if self._source.lists_count > 1:
+        if self._source.lists_count > 1:  # missed changes go by revision; the first list by key
             events.sort(key=lambda event: (event.revision, event.deleted))
         self.events.extend(events)
 

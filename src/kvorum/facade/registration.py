@@ -3,8 +3,8 @@
 The key is ours if it is on one of our leases. So revoking them deletes it only if it is still ours,
 also if its put is in flight, and without a cluster it expires.
 
-A write that keeps our lease, such as `replace`, changes the value that returns. A restore does not:
-its value has a lower mod revision than the one we know.
+After a write that keeps our lease, such as `replace`, a loss brings back the new value. A restored
+value is not adopted in this way: it has a lower mod revision than the one we know.
 """
 
 import asyncio
@@ -74,7 +74,7 @@ class AsyncRegistration(Resource):
         """
         value = self._context.codec.encode(value)
         self._check_open()
-        if (patience := self._client._patience).left_s > 0:
+        if (patience := self._client._patience).left_s > 0:  # the budget of `client.patience`
             async with patience.limit(), self._writing:
                 self._check_open()
                 return await self._update(value)
@@ -107,7 +107,7 @@ class AsyncRegistration(Resource):
             raise
         finally:
             if self._is_pending:
-                self._updates.fire()
+                self._updates.fire()  # so that `_wait_lost` writes it
 
     async def _start(self) -> None:
         activity = f"the registration of {self._key!r}"
@@ -116,6 +116,7 @@ class AsyncRegistration(Resource):
         self._task = spawn(self._run(), "kvorum-registration", self._fail)
 
     async def _overwrite(self, timeout_s: Callable[[], float | None]) -> None:
+        """Make one attempt at the first write, with a new lease and over any value."""
         while self._leases:  # the put of an earlier attempt may still be in flight
             self._leases.pop().end()
         if self._has_ended:
@@ -238,7 +239,7 @@ class AsyncRegistration(Resource):
                     if self._has_key and (self._is_pending or kv.mod_revision != self._revision):
                         async with self._writing:
                             await self._write()
-                    async with self._updates.scope():
+                    async with self._updates.scope():  # `update` ends this wait
                         if (response := await source.receive()) is not None:
                             for event in response.events:
                                 source.apply(event)

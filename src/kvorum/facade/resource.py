@@ -31,7 +31,7 @@ class Interrupts:
 
     @asynccontextmanager
     async def scope(self, delay_s: float = 0.0) -> AsyncIterator[None]:
-        """Cancel the block `delay_s` after a `fire`. Check for an earlier one inside the block."""
+        """Cancel the block `delay_s` after a `fire`. One before the block has no effect on it."""
         limit = asyncio.timeout(None)
         try:
             async with limit:
@@ -62,7 +62,7 @@ class Context[T: str | bytes = str]:
         self.client = client
         self.codec = codec
         self.resources: dict[int, Callable[[], Resource | None]] = {}
-        """References, weak for some watches. By `id`, because a cache is not hashable."""
+        """What `close` must end, held weakly for some watches. By `id`: a cache is not hashable."""
         self.is_closed = False
         self._waits = PerLoop(set[asyncio.Timeout])
 

@@ -52,7 +52,7 @@ def new_client(endpoints: Sequence[str], settings: Settings) -> Client:
 
 
 def with_loaded_tls(settings: Settings) -> Settings:
-    """Read the TLS files now, for a forked child that may no longer find or be allowed to."""
+    """Read the TLS files now: a forked child may not find them, or may lack the permission."""
     if (tls := settings.get("tls")) is None:
         return settings
     options = settings.get("options") or ClientOptions()

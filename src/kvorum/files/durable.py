@@ -15,11 +15,7 @@ _SYNC_FILE_RANGE_WRITE = 2
 
 
 def fsync_directory(path: Path) -> None:
-    """Fsync a directory, which makes creations, renames and deletions in it durable.
-
-    Raises:
-        OSError
-    """
+    """Fsync a directory, which makes creations, renames and deletions durable. Raises OSError."""
     if sys.platform == "win32":  # it cannot open a directory
         return
     fd = os.open(path, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
@@ -31,11 +27,7 @@ def fsync_directory(path: Path) -> None:
 
 @contextmanager
 def lock_directory(path: Path) -> Iterator[None]:
-    """Wait for a directory's exclusive flock, and hold it.
-
-    Raises:
-        OSError
-    """
+    """Wait for a directory's exclusive flock, and hold it. Raises OSError."""
     if sys.platform == "win32":  # it has no flock
         yield
         return
@@ -48,11 +40,7 @@ def lock_directory(path: Path) -> Iterator[None]:
 
 
 def fsync_file(path: Path) -> None:
-    """Fsync a file by its name.
-
-    Raises:
-        OSError
-    """
+    """Fsync a file by its name. Raises OSError."""
     with path.open("r+b") as file:
         os.fsync(file.fileno())
 
@@ -69,11 +57,7 @@ def start_writeback(path: str | Path) -> None:
 
 
 def replace_file(path: Path, content: bytes, *, mode: int = 0o644) -> None:
-    """Replace a file atomically and durably.
-
-    Raises:
-        OSError
-    """
+    """Replace a file atomically and durably. Raises OSError."""
     # Mode 0600 until it is complete: it may be a private key.
     fd, beside = tempfile.mkstemp(prefix=f".{path.name}.", dir=path.parent)
     try:

@@ -47,7 +47,6 @@ class IntervalSet:
             self.add(other._tail, None)
 
     def remove(self, key: bytes) -> None:
-        """Remove one key."""
         if key not in self:
             return
         behind = key + b"\0"

@@ -18,7 +18,7 @@ def txn_parts(request: TxnRequest, *, nested: bool = True) -> Iterator[tuple[str
         for branch in (txn.success, txn.failure):
             for operation in branch:
                 kind = operation.WhichOneof("request")
-                # An empty one too, or a caller that pauses between parts would not for a million.
+                # Empty operations too: a caller that pauses every so many parts must count them.
                 yield ("", operation) if kind is None else (kind, getattr(operation, kind))
                 if kind == "request_txn" and nested:
                     txns.append(operation.request_txn)

@@ -28,7 +28,6 @@ def run_queue_s() -> float:
 
 
 def unix_ms() -> int:
-    """Return Unix time in milliseconds."""
     return time.time_ns() // 1_000_000
 
 

@@ -1,7 +1,7 @@
 """Sends requests only to endpoints that are ready, as etcd's Go client does.
 
-An endpoint is ready if it has a connection on which the server has greeted us since the endpoint
-last failed. An older connection proves nothing: that of a hung member stays open.
+An endpoint is ready if it has a connection whose server has sent its HTTP/2 preface (`greeted_s`)
+since the endpoint last failed. An older connection proves nothing: a hung member's stays open.
 
 A request passes over the endpoints that are not ready, and starts their dials in the background.
 So an idle client dials nothing, and needs no task or timer. A request waits for a dial only if no
@@ -51,7 +51,7 @@ class Balancer:
         return connection
 
     def choose(self, loop: asyncio.AbstractEventLoop, first: Endpoint) -> Endpoint:
-        """Return the first ready endpoint from `first` on, or else the most promising one."""
+        """Return the first ready endpoint from `first` on, or else the least recently failed."""
         ring = self._ring
         if len(ring.endpoints) == 1 or self.ready(loop, first):
             return first
@@ -90,13 +90,14 @@ class Balancer:
         connection = self.ready(asyncio.get_running_loop(), chosen)
         if connection is None:
             return await self._race(chosen, deadline)
-        if connection.may_be_stale:
+        if connection.may_be_stale:  # the server may have closed it, unnoticed by the loop
             await connection.catch_up()
             if connection.http2.is_draining and not self._channels.closed:
                 raise ConnectionFailedError(connection.http2.problem or CLOSED, chosen.text)
         return chosen
 
     async def _race(self, chosen: Endpoint, deadline: Deadline) -> Endpoint:
+        """Dial `chosen`, and after a head start the others too. Return the first to connect."""
         left_s = deadline.left_s()
         head_start_s = HEAD_START_S if left_s is None else min(HEAD_START_S, left_s / 4)
         self._dial(chosen)

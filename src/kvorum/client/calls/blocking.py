@@ -2,7 +2,7 @@
 
 It saves `Etcd` a switch of threads, and etcdctl the import of asyncio. It makes only a request's
 first attempt: `Transport.unary` takes over any failure, so retries have one implementation. A
-failed dial is not reported either, since the transport dials again and gives the verdict.
+failed dial is not reported either, since the transport dials again and reports its own error.
 """
 
 import _socket as socket  # `socket` takes 5 ms to import, and adds nothing to a non-blocking one
@@ -193,6 +193,7 @@ class BlockingConnection:
         self.is_closed = True
 
     def _exchange(self, end_s: float) -> None:
+        """Send what is queued, wait for the socket until `end_s` at most, and read once."""
         self._write()
         if self.http2.closing:
             self.http2.lost(CLOSED)
@@ -278,6 +279,7 @@ class _Call(CallState):
         self._stream = connection.http2.open(headers, framed(request), self)
 
     def wait(self, patience_s: float) -> bytes:
+        """Return the response, or raise `SilenceError` after `patience_s` without data."""
         connection, started_s = self._connection, monotonic()
         silent_s = started_s + patience_s
         while (response := self._step(silent_s)) is None:

@@ -69,7 +69,7 @@ class CallState:
         end = self._message_end()
         size = len(buffer)
         if not self._is_done and (size < end or size < http2.limits.stream_window // 2):
-            http2.renew_window(self._stream)
+            http2.renew_window(self._stream)  # the message is incomplete, or little is buffered
         if end <= size:
             with memoryview(buffer) as view:
                 message = bytes(view[_PREFIX_BYTES:end])
@@ -134,7 +134,7 @@ class CallState:
         endpoint = self._endpoint
         if self._connection.is_closed_by_client:
             self._end(ClientClosedError())
-        elif was_refused and not self._has_headers:
+        elif was_refused and not self._has_headers:  # the server has not processed the request
             self._end(ConnectionFailedError(reason, endpoint))
         elif self._is_due():
             self._end(DeadlineExceededError(endpoint))  # grpc-go resets the stream at the deadline

@@ -43,7 +43,7 @@ class Pings:
         self.interval_s = max(options.keepalive_time_s, KEEPALIVE_TIME_S_MIN)
 
     def on_close(self, reason: str, interval_s: float) -> None:
-        """Take note of why a connection with this interval has ended."""
+        """Double the interval of a connection that the server has closed for its pings."""
         if "too_many_pings" in reason:
             self.interval_s = max(self.interval_s, 2 * interval_s)
 
@@ -58,7 +58,7 @@ class Connection(asyncio.Protocol):
         self.cause: Exception | None = None
         """The unexpected exception that ended the dial, if any."""
         self.member_ids: set[int] = set()
-        """Who responds on it, once a call to a `MemberUrl` has asked."""
+        """The members that respond on it. Empty until `Transport._identify` has asked."""
         self.accepted_token: Metadata = ()
         """The last auth token that is known to work on it."""
         self._pings, self._ping_interval_s = pings, pings.interval_s

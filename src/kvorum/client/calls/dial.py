@@ -65,6 +65,7 @@ class Dialer:
         return None
 
     async def _open_verified(self, endpoint: Endpoint) -> _PendingProtocol:
+        """Connect. If OpenSSL rejects the certificate, reconnect and verify by Go's rules."""
         sock = await _open_socket(endpoint)
         if not self.is_secure(endpoint):
             return await _open(sock, endpoint, None)
@@ -117,7 +118,7 @@ async def _open(
             sock.detach()
         raise
     except OSError as error:
-        if hasattr(error, "verify_code") or context is None:
+        if hasattr(error, "verify_code") or context is None:  # a rejected certificate, or no TLS
             raise
         reason = describe_loss(error)
         raise OSError(HANDSHAKE_FAILED + ("EOF" if reason == CLOSED else reason)) from None

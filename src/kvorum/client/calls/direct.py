@@ -107,7 +107,7 @@ class DirectCalls:
         transport, options = self._transport, self.options
         endpoint = transport.balancer.choose(self._loop, transport.ring.next())
         token, message = transport.cached_token, request.SerializeToString()
-        if token is None or len(message) > options.send_bytes_max:
+        if token is None or len(message) > options.send_bytes_max:  # the loop logs in, or rejects
             return FirstAttempt(endpoint)
         try:
             connection = self._connection_to(endpoint)
@@ -175,6 +175,7 @@ class DirectCalls:
         return None
 
     def _close_if_idle(self, connection: BlockingConnection) -> None:
+        """Run on the loop, again and again, until the connection is idle or closed."""
         if monotonic() - connection.received_s >= IDLE_S and self._lock.acquire(False):
             try:
                 if self._connections.get(connection.endpoint) is connection:  # not handed over

@@ -118,6 +118,7 @@ def parse_endpoint(text: str) -> Endpoint:
 
 
 def _network(text: str, address: str, tls: TlsUse) -> Endpoint:
+    """Parse `host:port`. An invalid address gives an endpoint with a `problem`."""
     try:
         host, service = _split(address)
         port = _port(service)

@@ -92,6 +92,7 @@ class _Session:
         return self.take_output()
 
     def decrypt(self, data: bytes) -> tuple[bytes, bool]:
+        """Return the plain text, and whether the server has closed the TLS session."""
         self._incoming.write(data)
         chunks = []
         with suppress(ssl.SSLWantReadError):

@@ -52,6 +52,7 @@ def _is_exempt(host: str, port: int, no_proxy: str) -> bool:
 
 
 def _matches(entry: str, host: str, address: IPv4Address | IPv6Address | None, port: int) -> bool:
+    """Return whether a `NO_PROXY` entry covers `host`. `address` is None unless that is an IP."""
     if entry == "*":
         return True
     if "/" in entry:
@@ -76,11 +77,7 @@ def _parse_ip(text: str) -> IPv4Address | IPv6Address | None:
 
 
 async def open_tunnel(sock: socket.socket, proxy: Proxy, address: str) -> None:
-    """Ask the proxy at the other end of `sock` to connect it to `address`.
-
-    Raises:
-        OSError
-    """
+    """Ask the proxy at the other end of `sock` to connect it to `address`, or raise OSError."""
     loop, target = asyncio.get_running_loop(), address.encode()
     request = b"CONNECT %s HTTP/1.1\r\nHost: %s\r\n%s\r\n" % (target, target, proxy.authorization)
     await loop.sock_sendall(sock, request)

@@ -131,7 +131,7 @@ class Backoff:
 class Retry:
     """The retry state of one request.
 
-    `is_read` means that it may be applied twice. With `seeks_leader`, the client itself has asked
+    `is_read` means that it is safe to apply twice. With `seeks_leader`, the client itself has asked
     members without a leader to refuse, so "no leader" is retried until the deadline.
     """
 
@@ -209,11 +209,11 @@ class Retry:
             return self._deadline.left_s() is not None or not self._leader_wait.passed
         kind = kind_of(error)
         if kind is Kind.OLD_REVISION:  # even without a token: the user may come from a certificate
-            if self._token.is_forwarded:
+            if self._token.is_forwarded:  # only the proxy's own client can log in again
                 return False
             self._old_revision_count += 1
             return self._old_revision_count < OLD_REVISION_ATTEMPTS_MAX
-        if error.maybe_done and not self._is_read:
+        if error.maybe_done and not self._is_read:  # the write may have been applied
             return False
         if kind is Kind.LOST:
             self._lost_count += 1

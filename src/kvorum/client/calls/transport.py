@@ -294,7 +294,7 @@ class Transport:
     def _review_token(
         self, token: Metadata, connection: Connection | None, error: BaseException
     ) -> None:
-        """Report a failed attempt to the token's source. A caller's own timeout cancels it."""
+        """Tell the token's source of a failure. A cancellation may be the caller's own timeout."""
         is_silent = isinstance(error, (DeadlineExceededError, SilenceError, asyncio.CancelledError))
         if is_silent and connection is not None:
             self._token.on_silence(token, connection)
@@ -303,7 +303,7 @@ class Transport:
 
     async def _metadata_for(self, endpoint: Endpoint, deadline: Deadline) -> Metadata:
         """Return the token. Connect before a login, so that a failed dial is reported as such."""
-        if endpoint.member_id:
+        if endpoint.member_id:  # a `MemberUrl`: `Channels.start` checks who responds
             await self._identify(endpoint, deadline)
         if self._token.has_user:
             await self._channels.connect(endpoint, deadline)
@@ -362,6 +362,7 @@ class Transport:
     async def _authenticate(
         self, request: AuthenticateRequest, timeout_s: float | None, at: Endpoint | None
     ) -> AuthenticateResponse:
+        """Send a login, first to `at` if it is given, which may be none of our endpoints."""
         if timeout_s is None:
             # A hung member uses up one dial timeout, so allow one for each endpoint.
             dial_s, request_s = self.options.dial_timeout_s, self.options.timeout_s
@@ -477,7 +478,7 @@ class Transport:
         self._channels.redial(endpoint)
 
     def _redial_if_partitioned(self, endpoint: Endpoint, error: WireError) -> None:
-        if isinstance(error, (NoLeaderError, RequestTimeoutError)):
+        if isinstance(error, (NoLeaderError, RequestTimeoutError)):  # signs of a cut-off member
             self.redial(endpoint)
 
     def renews_token(self, error: WireError) -> bool:
@@ -508,7 +509,6 @@ class Transport:
         return False
 
     def backoff(self) -> Backoff:
-        """Create a backoff for reopening a stream."""
         return Backoff(self.options, self.ring)
 
 

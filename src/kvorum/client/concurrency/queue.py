@@ -120,7 +120,7 @@ class Queue:
 async def wait_for_event(
     client: Client, key: bytes, matches: Callable[[Event], bool], read: ResponseHeader
 ) -> None:
-    """Wait for such an event since a read, or for a compaction or restore that may hide one."""
+    """Wait for a matching event after the header `read`, or a compaction or restore hiding one."""
     with contextlib.suppress(CompactedError):
         async with watch_after(client, read, key) as watcher:
             async for response in watcher:
