@@ -60,8 +60,7 @@ class _Walk:
         self._at = 0
 
     def value(self) -> None:
-        """Scan one complete value."""
-        inside: list[str] = []
+        inside: list[str] = []  # the open brackets, innermost last
         while True:
             char = self._token()
             if char == "{" and self._opened("}"):
@@ -79,7 +78,7 @@ class _Walk:
                 return
 
     def end(self) -> None:
-        """Require only whitespace up to the end."""
+        """Raise the error for text after the value, or an empty `_Fault` if there is none."""
         raise _bad(self._token(), "after top-level value")
 
     def _opened(self, end: str) -> bool:
@@ -90,7 +89,7 @@ class _Walk:
         return True
 
     def _goes_on(self, inside: list[str]) -> bool:
-        """Scan after a value. Returns True if another follows, or the text is complete."""
+        """Scan after a value. Returns False if that has closed a bracket inside another one."""
         if not inside:
             return True
         char = self._token()

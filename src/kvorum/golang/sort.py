@@ -12,7 +12,7 @@ from typing import Final
 
 _INSERTION_MAX: Final = 12
 _LONG: Final = 50
-"""From this length on, the pivot is a ninther and a few misplaced items are shifted into place."""
+"""From this length on, the pivot is a ninther (a median of three medians), and `_finish` shifts."""
 _SHIFTS_MAX: Final = 5
 _NINTHER_INVERSIONS: Final = 12
 _UINT64: Final = 2**64 - 1
@@ -119,7 +119,7 @@ class _Sorter:
                 return at == end
             self.swap(at, at - 1)
             if at - start >= 2:
-                self._sink(at - 1, 0)
+                self._sink(at - 1, 0)  # as in Go, the floor is 0 and not `start`
             rising = at + 1
             while rising < end and keys[rising] < keys[rising - 1]:
                 self.swap(rising, rising - 1)

@@ -3,7 +3,8 @@
 The connection window is replenished on arrival. A stream's is replenished by its reader, with
 `renew_window`, so a slow reader stalls only its own stream.
 
-Requests never use the server's dynamic table, so their header blocks can be prepared once.
+Requests never use the server's dynamic table, so their header blocks can be prepared once. The
+owner is the code that has the socket. `sending.Sender` defines the inherited state.
 
 Source: RFC 9113; the numbers in comments are its sections.
 """
@@ -80,7 +81,7 @@ class ClientConnection(Endpoint):
             self.is_draining = True
         stream = self.streams[stream_id] = Stream(self, stream_id, self._initial_window)
         self._receivers[stream_id] = receiver
-        if not self.table_allowed:
+        if not self.table_allowed:  # the server has asked for a smaller HPACK table
             block = TABLE_EMPTIED + block
         head = header_frames(stream_id, block, end=False)
         if body is not None and len(body) <= FRAME_BYTES_MAX and self.may_send(stream, len(body)):
@@ -123,6 +124,7 @@ class ClientConnection(Endpoint):
         return stream
 
     def _receiver_for(self, stream: Stream, ended: bool) -> ResponseReceiver:
+        """Return the stream's receiver, and close the stream if the response has `ended`."""
         if not ended:
             return self._receivers[stream.id]
         if stream.half_closed:
@@ -159,7 +161,7 @@ class ClientConnection(Endpoint):
 
     def _on_ping(self, ack: bytes) -> None:
         self.send_ping_ack()
-        if ack.endswith(BANDWIDTH_PING) and not self._blocked:
+        if ack.endswith(BANDWIDTH_PING) and not self._blocked:  # no data waits for a window
             self.pending_ping_ack = ack
         else:
             self.emit(ack)

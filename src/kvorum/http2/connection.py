@@ -1,8 +1,8 @@
 """The server side of a sans-I/O HTTP/2 connection.
 
 `receive` parses bytes from the socket and calls the handler. Outgoing frames collect in `output`
-until the owner takes them. `wake` notifies the owner of output produced outside `receive`, so all
-responses of one event loop iteration leave in one write.
+until the socket's owner takes them. `wake` notifies it of output produced outside `receive`, so all
+responses of one event loop iteration leave in one write. `sending.Sender` has the inherited state.
 
 Receive windows are replenished as data is consumed; a stream's only while its own sender is not
 paused (`Stream.is_paused`). While the connection is congested, new requests wait
@@ -67,7 +67,7 @@ class Connection(Endpoint):
         size = len(payload)
         self._unacknowledged += size
         if self._unacknowledged > RENEWED_BYTES:
-            if self.waiting:
+            if self.waiting:  # congested: renew only after the waiting requests have started
                 self.waiting[self] = self._renew_connection_window
             else:
                 self._renew_connection_window()
@@ -131,7 +131,7 @@ class Connection(Endpoint):
         """Handle a header block on a stream ID that was already used."""
         stream = self.streams.get(stream_id)
         if stream is None:
-            if stream_id in self._late:
+            if stream_id in self._late:  # the streams that we have lately reset
                 return  # 5.1: it was in flight when we closed the stream
             raise Http2Error(ErrorCode.PROTOCOL_ERROR, "HEADERS with an invalid stream ID")
         if stream.half_closed:
@@ -185,7 +185,7 @@ class _WaitingRequest:
         self._hold(WAITING_REQUEST_BYTES + sum([len(name) + len(value) for name, value in headers]))
 
     def data(self, chunk: bytes, ended: bool) -> None:
-        if self._stream.held:  # otherwise it has been rejected
+        if self._stream.held:  # its buffered bytes, which are 0 once it has been rejected
             self._body += chunk
             self._hold(len(chunk))
 

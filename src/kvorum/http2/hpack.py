@@ -20,7 +20,7 @@ TABLE_BYTES_MAX: Final = 4096
 """SETTINGS_HEADER_TABLE_SIZE, left at its default."""
 
 SHAPES_MAX: Final = 3
-"""An API server's connection alternates between Txn and Range, and sometimes LeaseGrant."""
+"""Kept `_valid_shapes`. A Kubernetes API server alternates between Txn, Range and LeaseGrant."""
 CACHED_BLOCKS_MAX: Final = 64
 CACHED_BLOCK_BYTES_MAX: Final = 1024
 CACHED_HUFFMAN_BYTES_MAX: Final = 128
@@ -84,7 +84,7 @@ class HeaderDecoder:
         self.is_malformed = False
         """The last block is not a valid request. Such a block is never cached."""
         self._valid_shapes: list[list[tuple[bytes, bytes]]] = []
-        """The last few valid requests, without the value of their last literal field."""
+        """A shape is the fields of a valid request, without the value of the last literal one."""
         self._literal_at = 0
         """The position of the last literal field in its block."""
         self._saw_bad_value = False  # from then on, a known shape proves nothing

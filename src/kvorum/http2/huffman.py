@@ -23,7 +23,7 @@ class HuffmanError(ValueError):
 
 
 def _leaves() -> dict[int, bytes]:
-    leaves: dict[int, bytes] = {}
+    leaves: dict[int, bytes] = {}  # the decoded byte, by node
     node, depth = 1, 0
     for bits, byte in sorted((int(digit, 36), byte) for byte, digit in enumerate(_CODE_BITS)):
         node <<= bits - depth

@@ -70,7 +70,7 @@ class Endpoint(Sender):
         self._decoder = HeaderDecoder(checks_requests=bool(magic))  # only clients send it
         self._buffer = b""
         self._initial_window = WINDOW_DEFAULT
-        self._unacknowledged = 0
+        self._unacknowledged = 0  # received bytes not yet returned to the connection window
         self._block: bytearray | None = None  # a header block that awaits CONTINUATION frames
         self._block_stream = 0
         self._block_flags = 0
@@ -189,7 +189,7 @@ class Endpoint(Sender):
         if stream_id == 0:
             if increment == 0:
                 raise Http2Error(ErrorCode.PROTOCOL_ERROR, "WINDOW_UPDATE with a zero increment")
-            self._withheld += increment
+            self._withheld += increment  # `Sender.refill` moves it to the usable `window`
             if self._withheld + self.window > WINDOW_MAX:
                 raise Http2Error(ErrorCode.FLOW_CONTROL_ERROR, "window too large")
             return  # the owner calls `refill` once the current output is written
@@ -203,7 +203,7 @@ class Endpoint(Sender):
             self._cancel(stream, ErrorCode.PROTOCOL_ERROR)
         elif stream.window > WINDOW_MAX:
             self._cancel(stream, ErrorCode.FLOW_CONTROL_ERROR)
-        elif stream.pending is not None:
+        elif stream.pending is not None:  # data that has waited for this window
             self._send_pending(stream)
 
     def _on_settings(self, flags: int, stream_id: int, payload: bytes) -> None:
@@ -225,7 +225,7 @@ class Endpoint(Sender):
             elif setting == SETTING_MAX_STREAMS:
                 self.streams_max = value
             elif setting == SETTING_TABLE_SIZE and value < hpack.TABLE_BYTES_MAX:
-                self.table_allowed = False
+                self.table_allowed = False  # stop using the peer's HPACK dynamic table
             elif setting == SETTING_FRAME_SIZE and not FRAME_BYTES_MAX <= value < 2**24:
                 raise Http2Error(ErrorCode.PROTOCOL_ERROR, "invalid SETTINGS_MAX_FRAME_SIZE")
             elif setting == SETTING_PUSH and value > 1:

@@ -79,11 +79,11 @@ class Sender:
         self._wake = wake
         self._withheld = WINDOW_DEFAULT
         self._bulk_room = 0  # what buffered data may still send before the next `refill`
-        self._receiving = False
+        self._receiving = False  # inside `receive`, after which the owner writes without `wake`
         self._last_stream_id = 0
         self._going_away = False
         self._blocked: dict[int, Stream] = {}
-        self._late: dict[int, None] = {}
+        self._late: dict[int, None] = {}  # an ordered set of stream IDs; see `LATE_STREAMS_MAX`
         self.refill()
 
     @property
@@ -103,7 +103,7 @@ class Sender:
 
     def emit_whole(self, stream: Stream, frames: bytes) -> None:
         """Send a complete response and close the stream. Hot path."""
-        if stream.held or not stream.half_closed:
+        if stream.held or not stream.half_closed:  # the request is buffered or unfinished
             self.emit(frames)
             self.ended(stream)
             return
@@ -153,7 +153,7 @@ class Sender:
         self.unsent_bytes += size
         self._blocked[stream.id] = stream
         self._send_pending(stream)
-        self.send_ping_ack()
+        self.send_ping_ack()  # the ACK lets a client that measures bandwidth widen its windows
 
     def ended(self, stream: Stream) -> None:
         """Close our side of the stream."""

@@ -139,7 +139,7 @@ class Stream:
     def send_headers(self, block: bytes, *, end: bool = False) -> None:
         """Send a header block; with `end`, close the stream."""
         connection = self.connection
-        if not connection.table_allowed:
+        if not connection.table_allowed:  # see `TABLE_EMPTIED`
             block = TABLE_EMPTIED + block
         connection.sent_since_ping = True
         connection.emit(header_frames(self.id, block, end=end))
@@ -198,7 +198,7 @@ class Stream:
             self.connection.emit(frame(DATA, END_STREAM, self.id, b""))
             self.connection.ended(self)
         else:
-            self.trailers = b""
+            self.trailers = b""  # END_STREAM follows the pending data
 
     def hold(self, size: int) -> bool:
         """Record that `size` bytes of an incomplete request are buffered.

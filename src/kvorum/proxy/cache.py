@@ -17,7 +17,7 @@ ENTRIES_MAX: Final = 2048
 BYTES_MAX: Final = 64 * 1024 * 1024
 """The total size of the cached requests, keys and responses."""
 _LAST_PLACE: Final = b"\xff" * 8
-"""All keys from this one on share a place in the index, which gives unbounded ranges an end."""
+"""A place is a key in `_requests_by_range`, capped at this, which gives every range an end."""
 
 
 class PendingRead:

@@ -1,7 +1,7 @@
 """Forwards unary and server-streaming RPCs to the members.
 
-Messages are forwarded as bytes, unless a namespace must rewrite them. The client's token is
-forwarded too, so the member does the authorization.
+Messages are forwarded as bytes, unless a `Namespace` must add its key prefix (`to_member`) or strip
+it (`to_client`). The client's token is forwarded too, so the member does the authorization.
 """
 
 from collections.abc import Awaitable, Callable, Mapping

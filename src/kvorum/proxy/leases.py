@@ -153,6 +153,7 @@ class _SharedStream:
 
 
 def _is_fresh(renewal: _Renewal, now_s: float) -> bool:
+    """Return whether a new request may share `renewal`: it is in flight, or just succeeded."""
     task = renewal.result
     if not task.done():
         return True

@@ -20,7 +20,6 @@ from kvorum.proto.rpc_pb2 import Member, MemberListResponse
 from kvorum.proxy.connections import Caller
 
 RETRY_DELAY_S: Final = 1.0
-"""The delay before retrying a failed registration."""
 
 
 class Members:
@@ -61,7 +60,7 @@ class Members:
 
     async def _register(self) -> None:
         metadata = json.dumps({"name": socket.gethostname()}, separators=(",", ":"))
-        value = {"Op": 0, "Addr": self._address, "Metadata": metadata}
+        value = {"Op": 0, "Addr": self._address, "Metadata": metadata}  # 0 is etcd's `Add`
         text = json.dumps(value, separators=(",", ":")).encode()
         while True:
             try:

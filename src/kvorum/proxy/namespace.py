@@ -76,7 +76,6 @@ class Namespace(KeyPrefix):
         message.key = message.key.removeprefix(self.prefix)
 
     def strip_event(self, event: Any) -> None:
-        """Strip the prefix from a watch event."""
         self._strip_key(event.kv)
         if event.HasField("prev_kv"):
             self._strip_key(event.prev_kv)

@@ -115,7 +115,6 @@ class Proxy:
             )
 
     async def start(self) -> None:
-        """Start serving clients."""
         await self._client.__aenter__()
         for listener in self._listeners:
             await listener.start()

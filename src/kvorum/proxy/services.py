@@ -87,4 +87,5 @@ class ProxyServices:
 
 
 def _nobody(*_: Any) -> Any:
+    """Fill `GrpcApp`'s table of methods without auth. `ProxyCallers` supplies the real ones."""
     raise AssertionError("methods are bound per caller")

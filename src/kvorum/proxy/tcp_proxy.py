@@ -19,7 +19,6 @@ from kvorum.rpc.listener import SOCKET_OPTIONS
 from kvorum.runtime.shutdown import run_to_completion
 
 DIAL_S_MAX: Final = 5.0
-"""The dial timeout."""
 WRITE_BUFFER_BYTES_MAX: Final = 256 * 1024
 """The write buffer limit. Above it, the proxy stops reading from the other side."""
 
@@ -70,7 +69,6 @@ class Gateway:
         """The open client connections."""
 
     def start(self) -> None:
-        """Start accepting connections."""
         self.acceptor.start(self._listener, lambda: ProxyConnection(self))
         self._log.info(
             "ready to proxy client requests", endpoints=[one.address for one in self._remotes]
@@ -213,7 +211,7 @@ class ProxyConnection(asyncio.Protocol):
     def eof_received(self) -> bool:
         self._is_ended = True
         if self._other is None:
-            return True
+            return True  # stay open: `linked` passes the EOF on
         if not self._other._is_ended:
             self._other.transport.write_eof()
             return True  # half-close: the other side may still send

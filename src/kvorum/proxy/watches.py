@@ -1,4 +1,4 @@
-"""The proxy's Watch service: one client stream, served from the coalesced feeds."""
+"""The proxy's Watch service, for one client stream. `watch_broadcast` defines feed and receiver."""
 
 from typing import Final
 
@@ -95,7 +95,7 @@ class Watches:
     # Called by the feeds
 
     def send(self, receiver: Receiver, *messages: bytes) -> None:
-        if not self._call.send(b"".join(map(frame, messages))):
+        if not self._call.send(b"".join(map(frame, messages))):  # the client is slow
             self._feeds.leave(receiver)
             self._paused.append(receiver)
 

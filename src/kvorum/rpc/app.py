@@ -47,7 +47,7 @@ from kvorum.server.interfaces.clients import (
 )
 
 UNGATED: Final = ("/etcdserverpb.KV/", "/etcdserverpb.Lease/LeaseGrant")
-"""The hot path, which bypasses the gate while authentication is disabled.
+"""The hot path, which bypasses the permission check (`AuthGate`) while authentication is disabled.
 
 Should it be enabled while such a call waits, a read is denied by its queue and a write by apply.
 """
@@ -100,7 +100,7 @@ def client_services(
         by_certificate: authenticate a client without a token by its certificate's common name.
     """
     metrics = metrics or CallMetrics()
-    queues = Queues(server.local_client())
+    queues = Queues(server.local_client())  # the waiters of locks and elections
     services = _unary_services(metrics, queues)
     service_of = {path: service for service in services for path in service(server)}
     batcher = Batcher()

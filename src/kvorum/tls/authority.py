@@ -206,6 +206,7 @@ class Authority:
         dates = _read_dates(self._history.crl_paths())
         for path in sorted(self.directory.glob("*.crl")):
             for serial, issuer, since in read_crl(path):
+                # A long serial number is random, so it cannot mean another CA's certificate.
                 if issuer == name or (path == self.crl_path and serial >= RANDOM_SERIAL_MIN):
                     dates.setdefault(serial, since)
                 elif path == self.crl_path:  # signed by this CA, it would mean another certificate
@@ -241,7 +242,7 @@ class Authority:
         dates = {cert.serial_number: now for cert in revoked} | dates  # an earlier date stays
         self._record(dates)
         self._write_crl(dates)
-        spared = {
+        spared = {  # the unrevoked certificates of the same file names that are still valid
             cert: path
             for cert, path in others.items()
             if cert.serial_number not in dates
@@ -265,7 +266,7 @@ class Authority:
         replace_file(self.crl_path, self._signer.sign_crl(dates).public_bytes(Encoding.DER))
 
     def _remember(self, path: Path, new: x509.Certificate) -> None:
-        """Call this before `path` is written, so that a crash loses neither serial number."""
+        """Add the old and new certificate to `issued/`. Call it first, so a crash loses neither."""
         with suppress(ConfigError):  # there is no old certificate, or none of this CA
             self._history.add(path.name, self.read_own(path))
         self._history.add(path.name, new)

@@ -84,7 +84,8 @@ def find_covered(
 def _precedes(one: Copy, named: Copy, is_named_current: bool) -> bool:
     """Return whether `one` was issued before `named`, with the same file name and subject.
 
-    Without both generations, a current file is the latest of its name; otherwise the dates decide.
+    A generation is a copy's place in the order of issue, or 0 if that is unknown. Without both, a
+    current file is the latest of its name; otherwise the dates decide.
     """
     if (one.file_name, one.cert.subject) != (named.file_name, named.cert.subject):
         return False

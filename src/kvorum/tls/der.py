@@ -215,7 +215,7 @@ def _is_true(element: Element) -> bool:
 
 def _time(element: Element) -> datetime:
     text = element.value.decode("ascii")
-    if element.tag == _UTC_TIME:
+    if element.tag == _UTC_TIME:  # its two-digit year is from 1950 to 2049
         text = ("19" if text >= "5" else "20") + text
     time = datetime.fromisoformat(f"{text[:8]}T{text[8:]}")
     if time.tzinfo is None:

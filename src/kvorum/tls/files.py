@@ -79,6 +79,7 @@ def _is_helpful(ca: Cert) -> bool:
 
 
 def _intermediates(chain: list[Cert], trust: Trust) -> list[Cert]:
+    """Return the valid CAs that signed the end of `chain`, except roots and those in it."""
     now, subjects = datetime.now(UTC), {cert.subject for cert in chain}
     return [
         ca

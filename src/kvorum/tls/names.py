@@ -34,7 +34,7 @@ class PeerIdentity(NamedTuple):
     addresses: tuple[str, ...] = ()
     """IP addresses in canonical form."""
     serials: Serials = _NO_SERIALS
-    """Of the holder's chain. A CRL that revokes any of them rejects the holder."""
+    """Of the certificate's chain. A CRL that revokes any of them rejects its holder, the peer."""
 
     @staticmethod
     def of(cert: Cert, serials: Serials = _NO_SERIALS) -> PeerIdentity:
@@ -42,7 +42,7 @@ class PeerIdentity(NamedTuple):
         return PeerIdentity(cert.common_name, cert.dns_names, addresses, serials)
 
     def missing_names(self, cns: Sequence[str], hostnames: Sequence[str]) -> Sequence[str]:
-        """Apply the rule of `--peer-cert-allowed-*`. Return the names of which it needs one."""
+        """Apply `--peer-cert-allowed-*`. Return () if it passes, else the names it needs one of."""
         if cns and self.common_name not in cns:
             return cns
         return () if any(map(self.matches_host, hostnames)) else hostnames

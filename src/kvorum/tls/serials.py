@@ -22,7 +22,7 @@ class Serials(NamedTuple):
     certs: tuple[tuple[int, bytes], ...] = ()
     """The serial number and the issuer of each."""
     path_cas: tuple[bytes, ...] = ()
-    """The issuers on the verified path. An unverified name could make an entry look foreign."""
+    """The issuers on the verified path. A forged name could pass an entry off as another CA's."""
     trusted_cas: frozenset[bytes] = frozenset()
 
     def numbers(self) -> set[int]:

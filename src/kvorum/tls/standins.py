@@ -79,7 +79,7 @@ def validate(path: Sequence[Cert], now: datetime) -> None:
 def _standin(path: Sequence[Cert], depth: int) -> crypto.X509:
     """Build the stand-in of `path[depth]`, named after its depth. The leaf has depth 0."""
     cert = path[depth]
-    if not depth or cert is not path[-1]:
+    if not depth or cert is not path[-1]:  # all but a CA that is the trust anchor
         _check_names(cert)
     subject, issuer = (
         x509.Name([x509.NameAttribute(x509.NameOID.ORGANIZATION_NAME, str(number))])
@@ -115,6 +115,7 @@ def _check_names(cert: Cert) -> None:
 
 
 def _is_handled(cert: Cert, oid: str) -> bool:
+    """Return whether Go understands an extension, so that it may be critical."""
     if oid == der.ALT_NAMES:
         return any(name.tag in _NAME_TAGS for name in cert.members(oid))
     if oid == der.NAME_CONSTRAINTS:
@@ -146,6 +147,7 @@ def _constraints(cert: Cert) -> Iterator[tuple[int, Element]]:
 
 
 def _subtrees(cert: Cert) -> Iterator[bytes]:
+    """Yield the permitted and the excluded names of `cert` as DER, with the meaning of Go."""
     kinds: dict[int, list[Element]] = {}
     for kind, name in _constraints(cert):
         if name.tag in _NAME_TAGS:

@@ -35,7 +35,7 @@ MAX_SIGNATURE_CHECKS: Final = 100
 MAX_FAILED_COST: Final = 25
 """The `check_cost` of the wrong signatures in a chain, which anybody can make."""
 UNCHARGED_CERTIFICATES: Final = 3
-"""The first of a chain are exempt from that: any number of trusted CAs may share a name."""
+"""The first of a chain are exempt from that limit: any number of trusted CAs may share a name."""
 
 
 class Trust:

@@ -96,7 +96,7 @@ class AuditLog:
             and has_more_parts(request, INSPECTED_PARTS_MAX)
         )
         head = self._head(method, call)
-        if is_long and call.status not in _AUTH_ERRORS:
+        if is_long and call.status not in _AUTH_ERRORS:  # a denied one is cut short instead
             self.backlog.add(partial(self._line, head, method, request, call, is_cut=False))
         elif line := self._line(head, method, request, call, is_cut=is_long):
             self._write(line)
@@ -119,9 +119,10 @@ class AuditLog:
     def _line(self, line: str, method: str, request: Any, call: EndedCall, *, is_cut: bool) -> str:
         """Complete a record, or return "" if it is filtered out. Runs on any thread.
 
-        With `is_cut`, only a transaction's first parts are inspected, so no prefix filters it out.
+        `line` is its `_head`. With `is_cut`, only a transaction's first compares and operations are
+        inspected, so no prefix filters it out. A `Touch` is one action on a key range.
         """
-        lists_writes = call.status not in _AUTH_ERRORS
+        lists_writes = call.status not in _AUTH_ERRORS  # a denied call has written nothing
         listed: list[str] = []
         count, writes, has_prefix = 0, False, is_cut or not self._prefixes
         for touch in touched(request, INSPECTED_PARTS_MAX if is_cut else None):

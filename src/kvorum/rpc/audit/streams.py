@@ -13,7 +13,7 @@ from kvorum.runtime.clock import monotonic_s
 
 
 class AuditedStream:
-    """Audits between a handler and its call, and implements both interfaces."""
+    """Audits a stream, acting as the `Call` of its handler and as the `CallHandler` of its call."""
 
     def __init__(
         self,

@@ -64,7 +64,7 @@ class Endpoints:
         version, pprof = config.version, config.enable_pprof
         self._health = Health(server, log, reasons=version >= REASONS_SINCE)
         self._checks = Checks(server, log) if version >= CHECKS_SINCE else None
-        self._had_v2 = version < V2_DEFAULT_BEFORE
+        self._had_v2 = version < V2_DEFAULT_BEFORE  # stock served the v2 API by default
         self._pprof = Pprof() if pprof else None
         changes_level = pprof or version < LOG_LEVEL_BEFORE
         self._log_level = LogLevel(log, on_log_level) if changes_level else None

@@ -40,7 +40,7 @@ class Reservation:
         self._size = 0
 
     def set(self, size: int, *, is_backlog: bool = False) -> None:
-        """Record that `size` bytes are buffered. A backlog may span many messages.
+        """Record that `size` bytes are buffered. With `is_backlog`, they may be many messages.
 
         Raises:
             StatusError: a per-request, per-connection or global limit is exceeded.

@@ -59,7 +59,7 @@ def to_json(message: Any) -> bytes:
 
 
 async def to_json_in_steps(kind: Any, parts: Iterable[bytes | memoryview]) -> list[bytes]:
-    """Collect `json_chunks`, in the time budget."""
+    """Collect `json_chunks` in short steps, which `server.scheduling.time_budget` schedules."""
     chunks: list[bytes] = []
     steps = json_chunks(kind, parts)
     while True:
@@ -85,7 +85,7 @@ def json_chunks(kind: Any, parts: Iterable[bytes | memoryview]) -> Iterator[byte
     for part in parts:
         for number, run in _runs(memoryview(part)):
             runs.setdefault(number, []).append(run)
-            yield b""
+            yield b""  # lets the caller pause
     yield b"{"
     comma = b""
     for name, is_list, is_message, key, write in _fields(kind.DESCRIPTOR):
@@ -163,7 +163,7 @@ def _runs(data: memoryview) -> Iterator[tuple[int, memoryview]]:
 
 
 def _field_at(data: memoryview, offset: int) -> tuple[int, int, int]:
-    """Return a field's number, and the start and end of its content. The API has no fixed types."""
+    """Return a field's number, and the start and end of its content. No fixed-width types occur."""
     head = bytes(data[offset : offset + _FIELD_HEAD_BYTES_MAX])
     tag, size = read_varint(head, 0)
     value, size = read_varint(head, size)

@@ -50,7 +50,7 @@ class Gateway:
     def open(self, request: HttpRequest, exchange: Exchange) -> Receiver:
         path = _path(request)
         clean = _clean(path)
-        if clean == self._prefixes[0]:
+        if clean == self._prefixes[0]:  # `/v3` is redirected to `/v3/`
             clean += "/"
         if clean != path:
             return FixedReceiver(_moved(clean, request), exchange)

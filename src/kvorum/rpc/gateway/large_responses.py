@@ -1,6 +1,7 @@
 """The response of a long read, converted to JSON as the client takes it.
 
-The rest stays in the response, under the limits of `rpc.grpc.large_responses`.
+The rest stays in the response, under the limits of `rpc.grpc.large_responses`. Each step of the
+conversion waits for a turn of `server.scheduling.time_budget`.
 """
 
 import asyncio
@@ -56,7 +57,7 @@ class JsonSender:
             if data:
                 self._exchange.send(data)
             self._schedule()
-        elif self._exchange.has_room(0):  # until then, it counts in the budget
+        elif self._exchange.has_room(0):  # until all is sent, it counts in the memory budget
             self.close()
             self._exchange.finish()
 
@@ -65,7 +66,7 @@ class JsonSender:
 
     def _check(self) -> None:
         reason = self._progress.check(self._exchange.unsent_bytes, self._response)
-        if reason is None or self._awaits_turn:
+        if reason is None or self._awaits_turn:  # a client that waits for us is not slow
             self._timer = self._check_later()
         else:
             self._abort(reason)

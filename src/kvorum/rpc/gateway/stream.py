@@ -2,7 +2,7 @@
 
 The HTTP response starts with its first line. While the client does not read, its messages are not
 read either (`_is_send_paused`), and the method is paused. Reading also pauses, with backpressure,
-while a large message is being decoded, and after one step until the next turn of the time budget.
+while a large message is decoded, and after `STEP_S` until a `turn` of `scheduling.time_budget`.
 """
 
 import asyncio
@@ -120,7 +120,7 @@ class StreamRequest:
             body = self._next()
             if body is not None:
                 self._decode(body)
-            elif not self._values.is_behind:
+            elif not self._values.is_behind:  # all buffered input has been scanned
                 break
             if not (self._paused or self._is_done) and monotonic_s() > until_s:
                 self._paused = turn(self._client)
@@ -157,7 +157,7 @@ class StreamRequest:
         except JsonError:
             raise body_too_large() from None
         is_empty = body is None and takes_one and self._ended and not self._values.is_behind
-        return b"" if is_empty else body
+        return b"" if is_empty else body  # an empty body is an empty request; None is no value yet
 
     def _decode(self, body: bytes) -> None:
         kind, decoder = self._route.request, self._gateway.decoder

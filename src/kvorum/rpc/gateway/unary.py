@@ -1,4 +1,4 @@
-"""Gateway requests to unary methods."""
+"""Gateway requests to unary methods. A `LongResponse` is a large read's result, in parts."""
 
 import asyncio
 from collections.abc import Awaitable
@@ -109,7 +109,7 @@ class UnaryRequest:
         services.check_leader(metadata, self._route.grpc_path)
         self._exchange.disable_timeout()
         kind, method = entry
-        if services.metrics.has_observers:
+        if services.metrics.has_observers:  # the audit log, or `kvorum keys busy`
             name = self._request.common_name.encode()
             client = services.metrics.identified(
                 Client(self._exchange.remote, metadata.headers, name)
@@ -153,7 +153,7 @@ class UnaryRequest:
         encoded = response if isinstance(response, bytes) else await response
         if len(encoded) <= INLINE_JSON_BYTES_MAX:
             if isinstance(encoded, LongResponse):
-                await next_turn()
+                await next_turn()  # long reads share the event loop by turns
             return self._json(bytes(encoded))
         if isinstance(encoded, LongResponse):
             return encoded

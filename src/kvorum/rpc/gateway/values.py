@@ -46,7 +46,6 @@ class ValueReader:
 
     @property
     def size(self) -> int:
-        """Number of buffered bytes."""
         return len(self._buffer)
 
     def feed(self, chunk: bytes) -> None:

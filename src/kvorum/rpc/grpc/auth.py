@@ -1,7 +1,7 @@
 """Puts every method behind its caller's authorization gate, while authentication is enabled.
 
-A method is bound to the caller's token, not to its user: the gate resolves the token at every
-check, because it may end while the call waits. Unary methods are cached by token.
+The gate (`AuthGate`) checks permissions. A method is bound to the caller's token, not to its user:
+every check resolves it, because it may end while the call waits. Unary methods are cached by token.
 
 Source: docs/facts/client.md, "gRPC metadata" and "Users and roles".
 """
@@ -123,7 +123,7 @@ class Callers[ApiT: GatedApi]:
         api = self._api(token, name)
         method = self._streams(api)[path][1]
         is_late = not self._port.caller(token, name).is_known and self._port.is_to_come(token)
-        login = self._port.wait_linearizable if is_late else None
+        login = self._port.wait_linearizable if is_late else None  # its login may not be applied
         return lambda call: GuardedStream(method, call, api.access, path, login)
 
     def _name(self, headers: Headers, common_name: bytes | None) -> bytes | None:
@@ -197,7 +197,7 @@ class GuardedStream:
                 await login()
             while self._held:
                 request = self._held.popleft()
-                if not self._gate.admits(self._path, request):
+                if not self._gate.admits(self._path, request):  # undecided; a denial raises
                     await self._gate.admit(self._path, request)
                 self._handler.message(request)
         except WireError as error:

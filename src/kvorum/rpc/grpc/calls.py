@@ -152,7 +152,7 @@ class CallServer:
             raise NoLeaderError
 
     def check_head(self, head: CallHead) -> None:
-        """Handle the uncommon request headers.
+        """Count the client's API version, and apply the other uncommon request headers.
 
         Raises:
             NoLeaderError: the call requires a leader, and there is none.
@@ -164,7 +164,7 @@ class CallServer:
                 versions[head.version] += 1
             else:
                 self.metrics.count_version(versions, head.version)
-        if head.fault is not None:
+        if head.fault is not None:  # the status for a bad timeout or encoding
             raise StatusError(*head.fault)
         if head.wants_leader and not self._has_leader():
             raise NoLeaderError
@@ -299,7 +299,7 @@ class StreamCall:
         pending = None if self._is_done else self._stream.pending
         if pending is None or pending.size <= unsent_bytes_max:
             return True
-        self._stream.is_paused = True
+        self._stream.is_paused = True  # only a paused stream calls `on_writable`
         return False
 
     def on_writable(self, callback: Callable[[], None]) -> None:
@@ -452,7 +452,7 @@ def _parsed(kind: Any, message: bytes) -> Any:
     try:
         request = parse_inline(kind, message)
     except ProtobufDecodeError as error:
-        reason = strict.fault(kind, message) or str(error)
+        reason = strict.fault(kind, message) or str(error)  # in stock's words, if they are known
     if reason is not None:
         text = f"grpc: failed to unmarshal the received message {reason}"
         raise StatusError(Code.INTERNAL, text)

@@ -51,7 +51,7 @@ def call_observed(
 def counted_unary(
     method: UnaryMethod, metrics: MethodMetrics, as_wire_error: AsWireError
 ) -> SettledMethod:
-    """Wrap a unary method to record metrics. The caller releases a long response."""
+    """Wrap a unary method to record metrics. The caller must `release` a `LongResponse`."""
 
     def call(request: Any, raw: bytes) -> bytes | Awaitable[bytes | LongResponse]:
         metrics.started += 1
@@ -92,7 +92,7 @@ def counted_stream(method: StreamMethod, metrics: MethodMetrics) -> StreamMethod
 
 
 class CountedStream:
-    """Records metrics between a handler and its call, and implements both interfaces."""
+    """Records metrics, acting as the `Call` of a handler and as the `CallHandler` of its call."""
 
     def __init__(self, method: StreamMethod, metrics: MethodMetrics, call: Call) -> None:
         self._metrics = metrics
@@ -141,7 +141,7 @@ class CountedStream:
 
 def _ended(metrics: MethodMetrics, start_s: float, status: int) -> None:
     metrics.ended(status)
-    if metrics.request_s:
+    if metrics.request_s:  # histograms of failed and successful calls, if they are exported
         metrics.request_s[status == Code.OK].observe(monotonic_s() - start_s)
-    if metrics.seconds is not None:
+    if metrics.seconds is not None:  # with `--metrics=extensive`
         metrics.seconds.observe(monotonic_s() - start_s)

@@ -53,7 +53,6 @@ class FrameReader:
 
     @property
     def size(self) -> int:
-        """Number of buffered bytes."""
         return len(self._buffer)
 
     def take(self) -> bytes | None:

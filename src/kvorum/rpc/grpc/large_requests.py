@@ -58,6 +58,6 @@ async def parse_txn(raw: bytes, lock: FairSemaphore, audit: Audit | None = None)
 
 
 def _run_slice(steps: Iterator[None]) -> bool:
-    """Run steps for one time slice. Return whether any are left."""
+    """Run steps for `STEP_S`, then leave the event loop to others. Return whether any are left."""
     until_s = monotonic_s() + STEP_S
     return any(monotonic_s() > until_s for _ in steps)

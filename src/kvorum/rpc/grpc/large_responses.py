@@ -4,7 +4,7 @@ A stream buffers at most `UNSENT_BYTES_MAX` plus one part. The remainder stays i
 as bytes or as row keys, and counts toward the memory budget of long reads. Progress is checked
 every `POLL_INTERVAL_S`, and the stream is reset after two consecutive checks without any. Only a
 response that has to keep its bytes while other reads wait for memory needs `PROGRESS_BYTES_MIN` at
-each. A client that waits for the member is not slow.
+each. A client that waits for the member, as for a turn of `scheduling.time_budget`, is not slow.
 """
 
 from typing import Final

@@ -41,7 +41,7 @@ CACHED_MESSAGE_BYTES_MAX: Final = 512
 def start_block(stream: Stream) -> bytes:
     """Return the headers of a successful response. Send them before building another block."""
     connection = stream.connection
-    if not connection.table_allowed:
+    if not connection.table_allowed:  # the client has asked for a smaller table
         return _NO_TABLE_START
     entries = connection.table_entries
     if entries == _TABLE_EMPTY:  # this block adds the content type
@@ -96,7 +96,7 @@ def send_ok(stream: Stream, response: bytes) -> bool:
     ):
         return False
     connection.window -= size
-    connection.sent_since_ping = True
+    connection.sent_since_ping = True  # the next ping does not count against the client
     middle, prefix = _AROUND.get(length) or _around(length)
     id_ = stream.id.to_bytes(4, "big")
     chunks = (_FIRST_FRAME, id_, middle, id_, prefix, response, _LAST_FRAME, id_, _SHORTEST_OK)

@@ -168,7 +168,7 @@ class Http1Connection:
             self._decoder = decoder
 
     def send_head(self, status: int, headers: HeaderList) -> None:
-        is_duplex = self._is_streaming() and self._decoder is None
+        is_duplex = self._is_streaming() and self._decoder is None  # h11 goes on reading the body
         if self._machine.their_state is h11.SEND_BODY and not is_duplex:
             headers = (*headers, ("connection", "close"))  # h11 does not read the rest
         self._write(_response(status, headers))
@@ -270,7 +270,7 @@ class Http1Connection:
                         continue
                     self._pass_on(b"".join(body), ended=False)
                     self._set_behind(True)
-                    call_in_turn(self._catch_up)
+                    call_in_turn(self._catch_up)  # after other work has had the event loop
                     return
                 if body and not isinstance(event, h11.EndOfMessage):
                     self._pass_on(b"".join(body), ended=False)
@@ -458,7 +458,7 @@ class Http1Exchange:
         return 0 if self._connection is None else self._connection.unsent_bytes
 
     def has_room(self, unsent_bytes_max: int) -> bool:
-        # The listener signals only a nearly empty buffer, however little it held before.
+        # `on_writable` follows only a pause, so without one the sender must not be told to wait.
         connection = self._connection
         return (
             connection is None

@@ -117,7 +117,7 @@ class Http2Exchange:
         pending = None if stream is None else stream.pending
         if stream is None or pending is None or pending.size <= unsent_bytes_max:
             return True
-        stream.is_paused = True
+        stream.is_paused = True  # only a paused stream calls `on_writable`
         return False
 
     def finish(self) -> None:

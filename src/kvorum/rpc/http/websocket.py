@@ -96,12 +96,12 @@ class WebSocket:
         self._receiver: Receiver | None = None
         self._is_done = False
         """Closed: nothing more is sent."""
-        self._line = b""
+        self._line = b""  # the start of a response line whose newline has not come yet
         self._is_held = False
         """The service has paused reading."""
         self._client = current_client.get()
         self._awaits_turn = False
-        """The time budget continues with the buffered frames."""
+        """`_read_frames` waits for a turn of `scheduling.time_budget`, with frames buffered."""
         self._deadline: asyncio.TimerHandle | None = None
         self.common: HeaderList = ()
         self.on_writable: Callable[[], None] | None = None

@@ -107,7 +107,7 @@ def touched(request: Any, parts_max: int | None = None) -> Iterator[Touch]:
         yield Touch(action, request.key, getattr(request, "range_end", b""))
     elif name == "TxnRequest":
         for kind, part in islice(txn_parts(request), parts_max):
-            if kind != "request_txn":
+            if kind != "request_txn":  # `txn_parts` yields its compares and operations too
                 yield from touched(part)
     elif name in _LEADER_ACTIONS:
         yield Touch(_LEADER_ACTIONS[name], request.leader.key)

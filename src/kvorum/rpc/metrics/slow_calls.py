@@ -85,7 +85,7 @@ def _content(call: EndedCall) -> dict[str, Any]:
 
 def _counts(request: Any, response: bytes | LongResponse) -> tuple[int, int]:
     """Count the keys in the request and in the response, as 3.5.1 does."""
-    if isinstance(response, LongResponse):
+    if isinstance(response, LongResponse):  # a large read, which has counted its keys
         return len(request.success) if isinstance(request, TxnRequest) else 0, response.keys
     if isinstance(request, PutRequest):
         return 1, 0

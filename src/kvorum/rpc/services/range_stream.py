@@ -23,7 +23,7 @@ def stream_range(server: KvServer, call: Call, log: Logger) -> CallHandler:
     async def handler(request: RangeRequest, to: ServerStreamingCall) -> None:
         async for chunk in server.range_stream(request):
             await to.send(_frame(chunk), UNSENT_BYTES_MAX)
-            await next_turn()
+            await next_turn()  # see `server.scheduling.time_budget`
 
     return ServerStreamingCall(call, handler, log)
 

@@ -54,7 +54,7 @@ async def _send_all(server: SnapshotServer, to: ServerStreamingCall, log: Logger
 
 async def _send(source: SnapshotReading, version: bytes, to: ServerStreamingCall) -> None:
     left = source.size_bytes
-    end = delimited(_VERSION_TAG, version) if version else b""
+    end = delimited(_VERSION_TAG, version) if version else b""  # the last field of each message
     while chunk := await source.read():
         left -= len(chunk)
         await to.send(_frame(left, chunk, end), UNSENT_BYTES_MAX)

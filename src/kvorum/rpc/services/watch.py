@@ -1,4 +1,4 @@
-"""etcdserverpb.Watch: connects a gRPC stream to a watch stream of the hub.
+"""etcdserverpb.Watch: connects a gRPC stream to a watch stream of `mvcc.watch.hub`.
 
 Nothing is queued here. A response is framed and passed to the HTTP/2 stream, which buffers at most
 `Limits.stream_buffer_bytes` for a slow client. Above that the hub pauses the stream: its watchers

@@ -37,7 +37,6 @@ class Batcher:
         return call.send_parts(parts)
 
     def flush(self) -> None:
-        """Send all batches."""
         if self._timer is not None:
             self._timer.cancel()
             self._timer = None
