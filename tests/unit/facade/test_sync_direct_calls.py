@@ -137,12 +137,13 @@ async def test_write_avoids_a_connection_that_has_ended() -> None:
         assert len(server.requests) == 1
 
 
+@pytest.mark.parametrize("ping_timeout_s", [3600, 0])
 async def test_waiting_call_ends_by_deadline_keepalive_or_close(
-    monkeypatch: pytest.MonkeyPatch,
+    monkeypatch: pytest.MonkeyPatch, ping_timeout_s: float
 ) -> None:
     for module in (blocking, connection):
         monkeypatch.setattr(module, "KEEPALIVE_TIME_S_MIN", 0)
-    options = ClientOptions(keepalive_time_s=0.01, keepalive_timeout_s=3600)
+    options = ClientOptions(keepalive_time_s=0.01, keepalive_timeout_s=ping_timeout_s)
     server = EchoServer()
     async with busy(server, options=options) as etcd:
         server.intercept = lambda *_: True

@@ -186,6 +186,16 @@ async def test_idle_client_is_pinged_and_dropped() -> None:
         assert methods.calls[0].closes == 1
 
 
+async def test_keepalive_timeout_of_zero_drops_no_client() -> None:
+    flags = {"grpc_keepalive_interval_s": 1e-9, "grpc_keepalive_timeout_s": 0}
+    async with serving(**flags) as (_, listener, connect):
+        client = await greet(connect)
+        for stream_id in (1, 3, 5):
+            client.send(client.raw.request(stream_id, ECHO))
+            assert (await client.read_until(DATA))[2] == stream_id
+        assert len(listener.connections) == 1
+
+
 async def test_stop_drains_running_calls() -> None:
     async with serving() as (methods, listener, connect):
         client = await greet(connect)

@@ -14,7 +14,12 @@ lazy import ssl
 lazy from typing import Any, Final
 
 from kvorum.client.calls.call_state import NOT_UNARY, CallState, SilenceError, framed
-from kvorum.client.calls.limits import KEEPALIVE_TIME_S_MIN, LIMITS, UNSENT_BYTES_MAX
+from kvorum.client.calls.limits import (
+    KEEPALIVE_TIME_S_MIN,
+    KEEPALIVE_TIMEOUT_S_UNSET,
+    LIMITS,
+    UNSENT_BYTES_MAX,
+)
 from kvorum.client.calls.process import leave_inherited_wait, process_key
 from kvorum.client.calls.status import (
     CLOSED,
@@ -67,7 +72,7 @@ class BlockingConnection:
         self.received_s = self._acknowledged_s = monotonic()
         self._authority = authority
         self.ping_after_s = max(keepalive_s[0], KEEPALIVE_TIME_S_MIN)
-        self._ping_timeout_s = keepalive_s[1]
+        self._ping_timeout_s = keepalive_s[1] or KEEPALIVE_TIMEOUT_S_UNSET
         self._pinged_s: float | None = None
         """When the unanswered ping was sent. Any data that is read clears it."""
         self._tls: _Tls | None = None

@@ -16,7 +16,7 @@ from typing import Final, cast
 
 from kvorum.client.calls.dial import DIAL_TIMED_OUT
 from kvorum.client.calls.endpoint import Endpoint
-from kvorum.client.calls.limits import LIMITS, UNSENT_BYTES_MAX
+from kvorum.client.calls.limits import KEEPALIVE_TIMEOUT_S_UNSET, LIMITS, UNSENT_BYTES_MAX
 from kvorum.client.calls.status import CLOSED, PING_TIMED_OUT, describe_loss
 from kvorum.client.calls.token import Metadata
 from kvorum.client.options import KEEPALIVE_TIME_S_MIN, ClientOptions
@@ -105,7 +105,7 @@ class Connection(asyncio.Protocol):
             elif self.http2.streams or self._awaits_reply or options.keepalive_without_calls:
                 self.http2.ping()
                 self._flush()  # now, or a blocked loop would use up the timeout
-                await asyncio.sleep(options.keepalive_timeout_s)
+                await asyncio.sleep(options.keepalive_timeout_s or KEEPALIVE_TIMEOUT_S_UNSET)
                 if self._received_s == received_s:
                     return
             else:  # members disconnect clients that ping without calls

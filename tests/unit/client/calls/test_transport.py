@@ -186,12 +186,13 @@ async def test_pings_are_answered(payload: bytes) -> None:
             await async_wait_until(lambda count=count: peer.acks == [payload] * count)
 
 
+@pytest.mark.parametrize("timeout_s", [600, 0])
 async def test_silent_server_fails_the_keepalive(
-    monkeypatch: pytest.MonkeyPatch, clock: Clock
+    monkeypatch: pytest.MonkeyPatch, clock: Clock, timeout_s: float
 ) -> None:
     monkeypatch.setattr(connection, "monotonic", clock)
     server = EchoServer()
-    async with connected(server, keepalive_time_s=1000, keepalive_timeout_s=600) as transport:
+    async with connected(server, keepalive_time_s=1000, keepalive_timeout_s=timeout_s) as transport:
         stream = await transport.open_stream(ECHO)
         for count in (1, 2):
             await echo(transport)
