@@ -53,6 +53,7 @@ class Attempts:
 
 
 async def _attempt(earlier: asyncio.Task[Outcome] | None, write: Write, find: Find) -> Outcome:
+    """Return the result of the `earlier` attempt, or else write. An error is returned too."""
     earlier_outcome = await earlier if earlier else None
     if isinstance(earlier_outcome, dict):
         return earlier_outcome

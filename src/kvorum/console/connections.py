@@ -25,7 +25,7 @@ class _Connection(H11Protocol):
     """An HTTP connection, from the moment of `accept`."""
 
     def __init__(self, config: Config, state: ServerState, accepted: socket.socket) -> None:
-        super().__init__(config, state, {})
+        super().__init__(config, state, app_state={})
         self.accepted = accepted
         self.active_s = monotonic_s()
 

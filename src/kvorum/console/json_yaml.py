@@ -45,6 +45,7 @@ def _lines(value: Any) -> list[str]:
 
 
 def _entry(name: str, value: Any) -> list[str]:
+    """Return the lines of one `name: value` of a mapping. A long name needs YAML's `?` form."""
     lines = _lines(value)
     *before, head = [f"{name}:"] if len(name) <= _NAME_CHARS_MAX else [f"? {name}", ":"]
     if value and isinstance(value, list | dict):

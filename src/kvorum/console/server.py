@@ -56,7 +56,7 @@ def plan_listener(listen: str, cert_file: str, key_file: str) -> Listener:
         raise ConfigError(f"--listen {listen}: {error}") from None
     if cert_file:
         cert = read_chain(cert_file)[0]
-        identity = PeerIdentity("", cert.dns_names, cert.addresses)
+        identity = PeerIdentity(dns_names=cert.dns_names, addresses=cert.addresses)
         if not identity.matches_host(host):
             names = [name for name in (*cert.dns_names, *cert.addresses) if "*" not in name]
             if not (names and is_wildcard(address)):
@@ -107,7 +107,7 @@ async def serve(
         on_ready(
             f"{scheme}://{join_host_port(listener.host, bound.getsockname()[1])}/#token={token}"
         )
-        await _Server(config, stopping, bound).serve([])
+        await _Server(config, stopping, bound).serve(sockets=[])  # `_Server` accepts by itself
 
 
 def _bind(listener: Listener) -> socket.socket:

@@ -138,7 +138,7 @@ def check_membership(options: AdoptionOptions) -> None:
     snapshot, entries = read_raft_log(options.snap_dir, options.wal_dir)
     with BoltFile.open(_database_of(options, snapshot), lock=False) as source:
         index = index_of(source.get(META.name, CONSISTENT_INDEX), source.path)
-        read_state(0, snapshot, entries, index, _authoritative_membership(source))
+        read_state(0, snapshot, entries, index, _authoritative_membership(source))  # any cluster ID
 
 
 def _is_foreign(database: Path) -> bool:
@@ -174,12 +174,12 @@ def _repair(path: Path, plan: _Plan, lock_wait_s: float) -> None:
     with Backend.open(path, lock_wait_s=lock_wait_s) as backend:
         for bucket, rows in plan.rows.items():
             replace_rows(backend, bucket, rows)
-        backend.set_stamp(b"")
+        backend.set_stamp(b"")  # even an empty stamp marks the file as adopted
 
 
 def replace_rows(backend: Backend, bucket: Bucket, rows: list[Row]) -> None:
     """Make `rows` the only rows of a small bucket, in the open batch."""
-    for key, _ in backend.range(bucket, b"", None):
+    for key, _ in backend.range(bucket, start=b"", end=None):
         backend.delete(bucket, key)
     for key, value in rows:
         backend.put(bucket, key, value)

@@ -49,7 +49,7 @@ def enable_auth(database: Path, root_password: bytes) -> None:
     """Enable authentication, with this password for root. Other users and all roles stay."""
     with closing(Backend.open(database)) as backend:
         auth, roles = AuthStore(backend, has_newer_rules=True), [ROOT]
-        auth.disable(None)
+        auth.disable(None)  # the argument is a Raft request, which is not read
         if ROOT in auth.user_names():  # one that was added with --no-password cannot get one
             roles += auth.user(ROOT).roles
             auth.user_delete(AuthUserDeleteRequest(name=ROOT))

@@ -82,7 +82,6 @@ class DatabaseBaseline:
         return replace(self, revision=revision, compact_revision=revision)
 
     def without_alarms(self) -> DatabaseBaseline:
-        """Return the baseline after all alarms have been removed."""
         return replace(self, alarm_hash=_hash([]))
 
     def advanced_to(self, later: DatabaseBaseline) -> DatabaseBaseline:

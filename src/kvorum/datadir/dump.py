@@ -103,11 +103,7 @@ class BucketRow:
 
 
 def find_wal_directory(path: Path) -> Path:
-    """Find the WAL directory, given itself, a member directory or a data directory.
-
-    Raises:
-        ConfigError: There is no WAL.
-    """
+    """Find the WAL directory, given itself, a member directory or a data directory."""
     for candidate in (path, path / "wal", path / "member" / "wal"):
         if is_directory(candidate) and list_segments(candidate):
             return candidate
@@ -140,6 +136,7 @@ def dump_wal(path: Path, wanted: WalFilter = WalFilter()) -> Iterator[WalRecord]
 
 
 def _line(segment: Path, offset: int, kind: int, name: str, data: bytes) -> WalRecord:
+    """Decode the `data` of a record of type `kind`. `name` is that type as it is shown."""
     term = index = 0
     method, fields = "", dict[str, Any]()
     try:

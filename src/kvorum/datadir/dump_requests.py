@@ -16,11 +16,7 @@ _SECRETS: Final = frozenset({"password", "hashedPassword", "simple_token"})
 
 
 def decoded_metadata(data: bytes) -> dict[str, Any]:
-    """Return the member ID and cluster ID in a WAL metadata record.
-
-    Raises:
-        DecodeError: The record is malformed.
-    """
+    """Return the member ID and cluster ID in a WAL metadata record. Raises DecodeError."""
     try:
         metadata = Metadata.FromString(data)
     except ProtobufDecodeError as error:

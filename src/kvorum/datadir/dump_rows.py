@@ -36,7 +36,7 @@ from kvorum.storage.buckets import (
     parse_revision_key,
 )
 
-Shown = tuple[str, dict[str, Any]]
+Shown = tuple[str, dict[str, Any]]  # a row's readable key, and the fields of its value
 _REVISIONS: Final = frozenset({SCHEDULED_COMPACT_REV, FINISHED_COMPACT_REV})
 _JSON: Final = frozenset({CONF_STATE, DOWNGRADE})
 

@@ -56,6 +56,7 @@ def force_new_cluster(
         )
     rewritten = _cancel_removal(contents.entries, member_id, commit)
     voters, learners = members_after(known, contents.entries, applied)
+    # Their request ID is 0, because no client waits for them.
     changes = [remove_change(0, other) for other in sorted(voters | learners) if other != member_id]
     if member_id in learners:
         changes.insert(0, promote_change(0, member_id))

@@ -47,7 +47,7 @@ def bumped_row(source: DatabaseFile, amount: int) -> bytes:
             f"--bump-revision {amount}: the backup is at revision {main}, and the "
             f"maximum revision is {_REVISION_MAX}"
         )
-    return (main + amount).to_bytes(8, "big") + row[8:17]
+    return (main + amount).to_bytes(8, "big") + row[8:17]  # `_` and the sub revision
 
 
 def put_identity(backend: Backend, cluster: Bootstrap, bump: bytes | None) -> None:

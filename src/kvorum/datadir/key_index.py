@@ -31,8 +31,8 @@ class OfflineIndex:
         latest = self._rows
         for row, stored in rows:
             check_row(row)
-            key = summary_of(stored)[0]
-            if len(row) == PUT_ROW_BYTES:
+            key = summary_of(stored)[0]  # the key that the KeyValue names
+            if len(row) == PUT_ROW_BYTES:  # the row key of a deletion is one byte longer
                 latest[key] = row
             else:
                 latest.pop(key, None)

@@ -56,9 +56,9 @@ def replace_member_id(data_dir: Path, wal_dir: Path, member_id: int) -> Member:
         new = replace(old, id=member_id)
         # The last voter cannot be removed, and two members cannot share a peer URL.
         changes = (
-            add_change(0, replace(new, peer_urls=())),
-            remove_change(0, old.id),
-            update_change(0, new.id, new.peer_urls),
+            add_change(request_id=0, member=replace(new, peer_urls=())),
+            remove_change(request_id=0, member_id=old.id),
+            update_change(request_id=0, member_id=new.id, peer_urls=new.peer_urls),
         )
         entries = [
             Entry(type=EntryType.CONF_CHANGE, term=term, index=index, data=change.encode())
@@ -71,7 +71,7 @@ def replace_member_id(data_dir: Path, wal_dir: Path, member_id: int) -> Member:
         try:
             with Wal.create(building, metadata) as wal:
                 wal.save_snapshot(WalSnapshot(place.index, place.term, place.conf_state))
-                wal.save(HardState(term, 0, entries[-1].index), entries, must_sync=True)
+                wal.save(HardState(term, vote=0, commit=entries[-1].index), entries, must_sync=True)
             list_segments(building)[0].path.rename(segment)
         finally:
             shutil.rmtree(building)

@@ -34,7 +34,7 @@ class RaftState(NamedTuple):
 def read_raft_state(data_dir: Path, wal_dir: Path | None = None) -> RaftState:
     """Read a data directory. Raises CorruptionError or DecodeError."""
     snapshot, log = _read_log(data_dir / "member" / "snap", wal_dir or data_dir / "member" / "wal")
-    cluster = Cluster(0, MembershipStore(MemoryBuckets()), learners_max=sys.maxsize)
+    cluster = Cluster(0, MembershipStore(MemoryBuckets()), learners_max=sys.maxsize)  # any ID
     if snapshot is not None:
         cluster.replace_with(v2store.decode(snapshot.data or b""))
     for entry in log.entries:

@@ -249,7 +249,7 @@ def write_snapshot(directory: Path, cluster: Bootstrap) -> Snapshot:
     # Members publish their names once they run.
     members = [replace(member, name="") for member in cluster.members]
     snapshot = Snapshot(
-        v2store.encode(members, (), None),
+        v2store.encode(members, removed=(), version=None),
         SnapshotMetadata(
             ConfState(voters=[member.id for member in members]), len(members), BOOTSTRAP_TERM
         ),

@@ -73,7 +73,6 @@ class MemoryBuckets:
         return [row for row in self.rows(bucket) if start <= row[0] < end]
 
     def rows(self, bucket: Bucket) -> list[Row]:
-        """Return all rows of a bucket, sorted."""
         return sorted(self._rows[bucket.index].items())
 
 
@@ -135,9 +134,9 @@ def read_v2_data(snap_dir: Path, wal_dir: Path) -> V2Data:
         CorruptionError, DecodeError: The WAL or the Raft snapshot is corrupt.
     """
     snapshot, log_entries = read_raft_log(snap_dir, wal_dir)
-    state = _new_state(0, snapshot, MemoryBuckets())
+    state = _new_state(cluster_id=0, snapshot=snapshot, rows=MemoryBuckets())
     for entry in log_entries:
-        _take(state, entry, False, from_log=False)
+        _take(state, entry, is_applied=False, from_log=False)
     return state.v2
 
 
@@ -247,6 +246,7 @@ def _change(cluster: Cluster, change: ConfChange) -> None:
 
 
 def _publish(cluster: Cluster, request: V2Request) -> None:
+    """Apply a v2 request, if it publishes the cluster version or a member's attributes."""
     change = v2requests.read(request)
     if isinstance(change, Version):
         cluster.set_version(change)

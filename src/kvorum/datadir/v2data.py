@@ -68,7 +68,7 @@ class V2Data:
             path = f"/{name}"
             if path != _CLUSTER:
                 self._trees[path] = node
-                self._collect(path, node, 0)
+                self._collect(path, node, depth=0)
         self._paths -= {f"{_KEYS}/", f"{_AUTH}/", *_EMPTY_AUTH}
 
     def _collect(self, path: str, node: Any, depth: int) -> None:

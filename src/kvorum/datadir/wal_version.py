@@ -47,6 +47,7 @@ def _min_version_of(entry: Entry, of_values: bool) -> Version:
 
 
 def _version_set(request: InternalRaftRequest) -> Version:
+    """Return the cluster version that a request sets; 3.0, the lowest, if it sets none."""
     for name in ("cluster_version_set", "downgrade_version_test"):
         if request.HasField(name):
             try:

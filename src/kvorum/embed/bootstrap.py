@@ -60,7 +60,7 @@ async def resolve_initial_cluster(config: Config, security: Security, log: Logge
     discovers = bool(token or config.discovery_srv)
     if exists(config.wal_path):
         # The first start has compared the advertised URLs, before it created the WAL.
-        return _unfinished if discovers else lambda: build_new_cluster(config, None)
+        return _unfinished if discovers else lambda: build_new_cluster(config, resolve=None)
     queries = peer_requests(config, security)
     joins = config.joins
     if token:
@@ -105,11 +105,7 @@ def build_new_cluster(
 
 
 def initial_cluster(config: Config) -> dict[str, tuple[str, ...]]:
-    """Parse `--initial-cluster` into peer URLs by member name.
-
-    Raises:
-        ConfigError: The value is malformed.
-    """
+    """Parse `--initial-cluster` into peer URLs by member name. Raises ConfigError."""
     if not config.initial_cluster:
         return {config.name: config.initial_advertise_peer_urls}
     try:
@@ -149,7 +145,7 @@ async def _check_not_bootstrapped(
 
     async def fetch_members(member: Member) -> list[dict[str, Any]] | None:
         try:
-            return (await queries.members(member.peer_urls))[1]
+            return (await queries.members(member.peer_urls))[1]  # [0] is the cluster ID
         except PeerError:
             return None
 

@@ -49,7 +49,6 @@ async def discover_cluster(config: Config, token: str, log: Logger) -> InitialMe
 
 
 async def _register_and_wait(service: DiscoveryService, own: Registered, log: Logger) -> Registry:
-    """Register this member and wait until the cluster has reached its size."""
     registry = await _retry(service.read, log)
     _check_not_full(registry, own, before=True)
     if all(member.id_hex != own.id_hex for member in registry.members):

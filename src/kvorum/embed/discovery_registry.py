@@ -41,11 +41,7 @@ class DiscoveryService(Protocol):
 
 
 def size_of(text: str | bytes) -> int:
-    """Parse the cluster size.
-
-    Raises:
-        ConfigError: It is not a positive integer.
-    """
+    """Parse the cluster size. Raises ConfigError."""
     try:
         size = int(text)
     except ValueError:

@@ -129,11 +129,7 @@ class V2Discovery:
 
 
 def _node(response: dict[str, Any]) -> dict[str, Any]:
-    """Return the node in a response.
-
-    Raises:
-        ConfigError: The response is an error.
-    """
+    """Return the node in a v2 response, or raise the error in it as a ConfigError."""
     node = response.get("node")
     if isinstance(node, dict):
         return node

@@ -65,6 +65,7 @@ def record_start(config: Config) -> None:
 
 
 async def _is_running(member: Member, cluster_id: int, queries: HttpPeerApiClient) -> bool:
+    """Return whether `member` answers with a member list of this cluster, and not of another."""
     try:
         async with asyncio.timeout(PEER_QUERY_TIMEOUT_S):
             return (await queries.members(member.peer_urls))[0] == cluster_id

@@ -20,11 +20,7 @@ MCL_ONFAULT: Final = 4
 
 
 def lock_memory() -> None:
-    """Lock the current and future memory of this process.
-
-    Raises:
-        ConfigError: The system does not permit it.
-    """
+    """Lock the current and future memory of this process. Raises ConfigError."""
     libc = ctypes.CDLL(None, use_errno=True)
     if libc.mlockall(MCL_CURRENT | MCL_FUTURE | MCL_ONFAULT) != 0:
         reason = os.strerror(ctypes.get_errno()).lower()

@@ -24,6 +24,7 @@ def peer_options(
 def peer_requests(
     config: Config, security: Security, member_id: int = 0, cluster_id: int = 0
 ) -> HttpPeerApiClient:
+    """Return a client of the peers' HTTP API. The IDs are 0 before the member knows them."""
     options = peer_options(config, security, member_id, cluster_id)
     # A leader with the same open-file limit needs room for its other followers, and for Raft.
     limit = reserved_connections_max() // 4

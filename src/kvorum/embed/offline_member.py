@@ -55,12 +55,12 @@ async def _force_new_cluster(data_dir: str, wal_dir: str, version: str) -> None:
     server.node.start(at_once=False)  # applies the committed entries, without a campaign
     if server.failed.done():
         server.failed.result()  # raises the failure
-    server.state.caught_up()
+    server.state.caught_up()  # the startup checks that need a replayed WAL
     await server.stop()
 
 
 def _end_with_parent() -> None:
-    os.read(sys.stdin.fileno(), 1)
+    os.read(sys.stdin.fileno(), 1)  # returns when the parent closes the pipe
     os._exit(1)
 
 

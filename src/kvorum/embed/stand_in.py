@@ -27,7 +27,7 @@ class StandIn:
             return Listener(
                 bound,
                 self._handle,
-                None,
+                grpc=None,
                 config=config,
                 acceptor=Acceptor(log, sockets.reserved_max, evicts_idle=True),
                 secured=sockets.secured,

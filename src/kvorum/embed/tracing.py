@@ -140,7 +140,6 @@ def check_tracing_packages(config: Config) -> None:
 
 
 def open_tracing(config: Config, log: Logger) -> Tracing | None:
-    """Set up tracing, or return None if it is disabled."""
     if not config.enable_distributed_tracing:
         return None
     provider = _provider(config)

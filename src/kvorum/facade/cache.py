@@ -143,6 +143,7 @@ class AsyncCache[T: str | bytes = str](Resource, Mapping[T, T]):
         return self._context.client._cleanups.start(close(self._source))
 
     def _contents(self) -> dict[bytes, T | None]:
+        """Return the dict to read, in which None is a deleted key. Raises if none is served."""
         if (inherited := self._inherited) is not None:
             return inherited
         if self._error is not None:

@@ -223,7 +223,7 @@ class LeaderFeed[T: str | bytes = str](_ListFeed[KeyValue, T]):
         self._leader, decode = leader, self._codec.decode
         name = self._codec.decode_key(self._queue.name)
         value = decode(b"" if leader is None else leader.value)
-        return [Event(name, value, leader is None, self._source.revision)]
+        return [Event(name, value, deleted=leader is None, revision=self._source.revision)]
 
 
 def range_feed[T: str | bytes](

@@ -76,6 +76,7 @@ def _texts(endpoints: Any) -> tuple[str, ...]:
 
 
 def _with_port(text: str) -> str:
+    """Return an endpoint, with the default port if it needs one. Raises ConfigError."""
     problem = parse_endpoint(text).problem
     if not problem:
         return text

@@ -83,7 +83,7 @@ class AsyncWatch[T: str | bytes = str](Resource):
         context, feed, key, process = self._context, self._feed, id(self), self._process
         loop = asyncio.get_running_loop()
 
-        def on_collected(_: object) -> None:  # in any thread
+        def on_collected(_dead_reference: object) -> None:  # in any thread
             if process == process_key() and context.resources.pop(key, None) is not None:
                 with suppress(RuntimeError):  # the loop is closed
                     loop.call_soon_threadsafe(_stop_feed, context, feed)
@@ -129,6 +129,7 @@ class AsyncWatch[T: str | bytes = str](Resource):
 
 
 def _stop_feed[T: str | bytes](context: Context[T], feed: Feed[T]) -> asyncio.Task[None] | None:
+    """Stop a watch's source. Return the wait for its cancelled task, if it had one."""
     feed.events.clear()
     if (recovery := feed.stop()) is None:
         return None

@@ -52,7 +52,7 @@ def start_writeback(path: str | Path) -> None:
     """
     if sys.platform == "linux":
         with suppress(ImportError, OSError), open(path, "rb") as file:
-            whole = ctypes.c_int64(0), ctypes.c_int64(0)
+            whole = ctypes.c_int64(0), ctypes.c_int64(0)  # offset, and length (0: to the end)
             ctypes.CDLL(None).sync_file_range(file.fileno(), *whole, _SYNC_FILE_RANGE_WRITE)
 
 

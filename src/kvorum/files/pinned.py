@@ -62,7 +62,7 @@ class PinnedDirectory:
 
     @property
     def path(self) -> PinnedPath:
-        return PinnedPath.inside(self, "")
+        return PinnedPath.inside(self, entry="")
 
     def route(self, entry: str) -> str:
         """Return the path of an entry for system calls, without any I/O."""
@@ -85,7 +85,7 @@ class PinnedDirectory:
     def pin(self, entry: str, fd: int) -> None:
         """Make `entry`, which the caller has open as `fd`, the anchor."""
         if self.fd is None:
-            self.fd = _hold(self.route(""))
+            self.fd = _hold(self.route(entry=""))
             route = f"{DESCRIPTORS}/{self.fd}"
             self._route = route if os.path.isdir(route) else os.fspath(self._absolute)
         held = _hold(self.route(entry))  # a duplicate of `fd` would keep its flock
@@ -160,7 +160,7 @@ class PinnedPath(PosixPath):
     def iterdir(self) -> Generator[Self]:
         return (self / name for name in os.listdir(self))
 
-    def glob(self, pattern: str, **_: object) -> Generator[Self]:
+    def glob(self, pattern: str, **_options: object) -> Generator[Self]:
         return (path for path in self.iterdir() if Path(path.name).match(pattern))
 
 

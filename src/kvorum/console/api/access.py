@@ -34,6 +34,7 @@ async def _permissions(call: Call) -> list[Permission] | None:
 
 
 def _covers(permissions: list[Permission], keys: Range, kind: int) -> bool:
+    """Return whether the permissions of this `kind` (READ or WRITE) include all of `keys`."""
     kinds = kind, Permission.READWRITE
     granted = [(one.key, one.range_end) for one in permissions if one.permType in kinds]
     return intersect(granted, keys) == intersect([keys], keys)

@@ -135,7 +135,7 @@ async def restore_command(call: Call) -> Documents:
         words.append(f"--to-revision={revision}")
     if time_ms is not None:
         words.append(f"--to-time={format_time(time_ms)}")
-    if backup.file.endswith(ENCRYPTED):
+    if backup.file.endswith(ENCRYPTED):  # the suffix of age files
         words.append("--age-identity=KEY_FILE")
     if backup.member_count > 1:
         words.append("--all-members")

@@ -89,7 +89,7 @@ class Call:
         values = self._arguments.get(name, [])
         if not isinstance(values, list):
             raise ConfigError(f"{name} must be a list")
-        return [_checked_number(name, value, 0) for value in values]
+        return [_checked_number(name, value, least=0) for value in values]
 
     def flag(self, name: str) -> bool:
         value = self._arguments.get(name, False)
@@ -126,7 +126,7 @@ class Call:
         try:
             yield lambda: task.result() if task.done() else None
         finally:
-            if not task.cancel():
+            if not task.cancel():  # it has ended
                 task.exception()  # marks a failure as seen, or asyncio would log it
 
 

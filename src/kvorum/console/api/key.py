@@ -28,6 +28,7 @@ PARENTS_MAX = 20
 
 
 async def fetch(call: Call, revision: int = 0) -> KeyValue | None:
+    """Read the argument `key` (None: absent), and note any Kubernetes prefix above it."""
     kvs = (await call.client.kv.get(call.key("key", required=True), revision=revision)).kvs
     if kvs:
         await learn_roots_of(call.client, kvs[0])
@@ -148,6 +149,7 @@ async def history(call: Call) -> Documents:
 
 
 def _versions(kvs: tuple[KeyValue, ...]) -> list[Document]:
+    """Describe a key's versions, given oldest first, as rows with the newest first."""
     return [
         {
             **summarize(kv),
@@ -162,7 +164,7 @@ def _versions(kvs: tuple[KeyValue, ...]) -> list[Document]:
 
 async def diff(call: Call) -> Documents:
     """Compare a key at the revisions `before` and `after`, in the best format that both have."""
-    kvs = [await fetch(call, call.number(name, 1)) for name in ("before", "after")]
+    kvs = [await fetch(call, call.number(name, least=1)) for name in ("before", "after")]
     values = [Value(kv, reveal=call.flag("reveal")) if kv else None for kv in kvs]
     yield await asyncio.to_thread(compare, values)
 

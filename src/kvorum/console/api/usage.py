@@ -19,7 +19,7 @@ Grouping = Callable[[bytes, int], bytes]
 
 async def usage(call: Call) -> Documents:
     """Report progress, and then the largest prefixes `depth` components below `prefix`."""
-    depth, history = call.number("depth", 1), call.flag("history")
+    depth, history = call.number("depth", least=1), call.flag("history")
     by_object = call.text("by", ("prefix", "kubernetes")) == "kubernetes"
     grouping: Grouping = object_prefix if by_object else partial(prefix_below, call.key("prefix"))
     ranges = await call.ranges()
@@ -55,6 +55,7 @@ async def usage(call: Call) -> Documents:
 
 
 def _report(usages: dict[bytes, Usage], groups: dict[bytes, bytes]) -> Document:
+    """List the largest prefixes and sum up the rest. `groups` maps each to the one above it."""
     rows: list[Document] = []
     rest, size = Usage(), 0
     for prefix, one in largest_first(usages):

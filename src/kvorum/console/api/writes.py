@@ -2,6 +2,7 @@
 
 With `witness` (a fingerprint of the data; see `console.witness`), a write happens only in that
 history. With `attempt`, a name for the write, a repeat is told what has become of the first.
+A write passes the `mod_revision` and `digest` (a hash) that the page saw, and fails after a change.
 """
 
 from collections.abc import Awaitable, Callable, Sequence
@@ -87,7 +88,7 @@ async def _find_put(call: Call) -> Document | None:
 
 
 async def _restore(call: Call) -> Document:
-    key, revision = call.key("key", required=True), call.number("revision", 1)
+    key, revision = call.key("key", required=True), call.number("revision", least=1)
     seen = call.number("mod_revision"), call.text("digest"), call.text("restored_digest")
     return {"revision": await restore_unless_changed(call.client, key, revision, *seen)}
 
@@ -105,7 +106,7 @@ async def _find_value(call: Call, digest: str) -> Document | None:
 
 
 async def _delete(call: Call) -> Document:
-    keys, revision = deleted_range(call), call.number("revision", 1)
+    keys, revision = deleted_range(call), call.number("revision", least=1)
     seen: Sequence[KeyValue] = ()
     if call.text("digest"):
         # This key ties the transaction to the cluster in which the preview is compared next.
