@@ -105,7 +105,7 @@ class Authorizer:
             DeleteRangeRequest: self.check_delete_range,
             TxnRequest: self._check_txn_entry,
             LeaseRevokeRequest: self._check_revoke_entry,
-            **dict.fromkeys(_ADMIN, lambda auth_info, _: self.check_admin(auth_info)),
+            **dict.fromkeys(_ADMIN, lambda auth_info, _request: self.check_admin(auth_info)),
         }
 
     # Raft entries.

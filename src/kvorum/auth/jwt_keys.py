@@ -32,7 +32,7 @@ class Secret:
     can_sign = True
 
     def __init__(self, method: str, secret: bytes) -> None:
-        self._hash = _HASHES[method[2:]].name
+        self._hash = _HASHES[method[2:]].name  # HS256 is SHA-256
         self._secret = secret
 
     def sign(self, message: bytes) -> bytes:

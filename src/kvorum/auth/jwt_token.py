@@ -77,7 +77,7 @@ class JwtTokens:
             self._log.warn("failed to parse a JWT token", error=error)
             return None
         if len(self._verified) >= VERIFIED_MAX:
-            del self._verified[next(iter(self._verified))]
+            del self._verified[next(iter(self._verified))]  # the least recently used
         self._verified[token] = verified
         return auth_info
 
@@ -160,7 +160,7 @@ def load_jwt_tokens(
         keys = load_keys(options)
         tokens = JwtTokens(options, keys, version, unix_ms, log)
         if keys.can_sign:
-            tokens.verify(tokens.make(b"", 0))
+            tokens.verify(tokens.make(user=b"", revision=0))
     except ConfigError as error:
         raise ConfigError(f"--auth-token: {error}") from None
     except ValueError as error:

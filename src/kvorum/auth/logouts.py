@@ -79,4 +79,5 @@ def logouts_in(snapshot_data: bytes | None) -> dict[str, int]:
 
 
 def _key(user_name: bytes) -> str:
+    """Return a user's key in the record: text, although a name may be any bytes."""
     return sha256(user_name).hexdigest()

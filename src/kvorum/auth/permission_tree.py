@@ -63,10 +63,10 @@ class PermissionTree:
         A lookup only asks whether its key is below a bound, so keys between two bounds fare alike.
         """
         is_alike = bisect_right(self._bounds, first) == bisect_right(self._bounds, last)
-        return is_alike and self.permits(first, b"")
+        return is_alike and self.permits(first, range_end=b"")
 
     def permits(self, key: bytes, range_end: bytes) -> bool:
-        """Return whether a key or range is permitted."""
+        r"""Return whether a range is permitted. `range_end` is "" for one key, "\0" for no end."""
         if not range_end:
             return self._contains_key(key)
         begin, end = _place(key), _place(b"" if range_end == EVERYTHING_AFTER else range_end)

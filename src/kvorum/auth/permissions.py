@@ -30,7 +30,6 @@ class UserPermissions:
         self, permissions: Iterable[Permission], *, is_root: bool, orders_by_end: bool = False
     ) -> None:
         self.is_root = is_root
-        """The user has the root role."""
         given = list(permissions)
         self.reads = KeyRanges((one for one in given if one.permType in _READS), orders_by_end)
         self.writes = KeyRanges((one for one in given if one.permType in _WRITES), orders_by_end)
@@ -54,7 +53,7 @@ class KeyRanges:
         """Built on demand, for inverted permissions and requests."""
 
     def covers(self, key: bytes, range_end: bytes = b"") -> bool:
-        """Return whether a key or range is permitted."""
+        r"""Return whether a range is permitted. `range_end` is "" for one key, "\0" for no end."""
         if self._is_sound and (not range_end or range_end > key or range_end == EVERYTHING_AFTER):
             return self._keys.covers(*interval(key, range_end))
         return self._stock_tree().permits(key, range_end)

@@ -57,13 +57,14 @@ class SimpleTokens:
         found = self._users.get(letters)
         if found is None:
             return None
+        user, end_s = found
         now_s = self._clock()
-        if found[1] <= now_s:
+        if end_s <= now_s:
             self._expire()
             return None
-        self._users[letters] = found[0], now_s + self._ttl_s
+        self._users[letters] = user, now_s + self._ttl_s
         self._users.move_to_end(letters)
-        return found[0]
+        return user
 
     def forget(self, user: bytes | None) -> None:
         """Invalidate a user's tokens, or with None everyone's."""
@@ -90,6 +91,6 @@ def new_token_secret() -> bytes:
 def index_of(token: bytes) -> int | None:
     """Return the Raft index in a simple token, or None if it is malformed."""
     letters, _, index = token.partition(b".")
-    if len(letters) != LETTERS or not index.isdigit() or len(index) > 20:
+    if len(letters) != LETTERS or not index.isdigit() or len(index) > 20:  # a uint64's digits
         return None
     return int(index)

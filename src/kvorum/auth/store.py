@@ -77,8 +77,8 @@ _DISABLED: Final = b"\x00"
 _BASE64: Final = re.compile(rb"([A-Za-z0-9+/]{4})*([A-Za-z0-9+/]{2}==|[A-Za-z0-9+/]{3}=)?")
 
 
-def _nothing(_: bytes | None) -> None:
-    """Do nothing."""
+def _nothing(_user_name: bytes | None) -> None:
+    """Ignore a logout: the default of `logged_out`."""
 
 
 @final
@@ -127,7 +127,6 @@ class AuthStore:
         self._backend = backend
         self._rights.clear()
         self.enabled = backend.get(AUTH, AUTH_ENABLED) == _ENABLED
-        """Whether authentication is enabled."""
         previous, stored = self.revision, backend.get(AUTH, AUTH_REVISION)
         self.revision = 0 if stored is None else decode_u64(stored)
         if stored is None:
@@ -353,7 +352,7 @@ class AuthStore:
 
     # Authentication.
 
-    def enable(self, _: object) -> None:
+    def enable(self, _request: object) -> None:
         """Enable authentication. Idempotent.
 
         Raises:
@@ -370,14 +369,14 @@ class AuthStore:
         self._backend.put(AUTH, AUTH_ENABLED, _ENABLED)
         self.enabled = True
 
-    def disable(self, _: object) -> None:
+    def disable(self, _request: object) -> None:
         """Disable authentication. Idempotent."""
         if not self.enabled:
             return
         self._backend.put(AUTH, AUTH_ENABLED, _DISABLED)
         self._changed()
         self.enabled = False
-        self._log_out(None)
+        self._log_out(user_name=None)
 
     def _log_out(self, user_name: bytes | None) -> None:
         """Invalidate a user's tokens, or with None everyone's."""

@@ -75,7 +75,7 @@ def _remotes(call: Context, log: Logger) -> list[Remote]:
     Raises:
         ConfigError: There are none, or an address is invalid.
     """
-    endpoints = dict.fromkeys(call.get_strings("endpoints"), 0)
+    endpoints = dict.fromkeys(call.get_strings("endpoints"), 0)  # all with the same SRV priority
     domain = call.get_str("discovery-srv")
     if domain:
         endpoints = discover(

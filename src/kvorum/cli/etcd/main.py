@@ -109,7 +109,7 @@ def _extend_start_timeout(wanted_s: int) -> None:
 
 
 def _allow_for_conversion(database: Path) -> None:
-    """Have systemd wait for the conversion of old data, which starts over if it is killed."""
+    """Have systemd wait while an old LMDB database is converted, which starts over if killed."""
     if sd_notify.is_listening() and is_lmdb(database):
         with suppress(OSError):
             _extend_start_timeout(_START_S + database.stat().st_size // _CONVERSION_BYTES_PER_S_MIN)
@@ -125,7 +125,7 @@ def main(argv: Sequence[str] | None = None) -> None:
     die_of_interrupts()
     arguments = list(sys.argv[1:] if argv is None else argv)
     with suppress(OSError):  # standard error may be closed
-        faulthandler.enable(2)  # a read error under the database's map is a SIGBUS
+        faulthandler.enable(2)  # to stderr; a read error under the database's map is a SIGBUS
     unblock_stderr()
     route_warnings(early_logger())
     config, log = prepare(sys.argv[0], arguments, os.environ)

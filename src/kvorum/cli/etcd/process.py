@@ -39,7 +39,7 @@ def notify_init_daemon(log: Logger) -> None:
 def cannot_start(reason: object) -> CommandError:
     """Print why a gateway or proxy cannot start, as stock does, and return the error to raise."""
     sys.stderr.write(f"{reason}\n")
-    return CommandError(Exit.ERROR, None)
+    return CommandError(Exit.ERROR, text=None)
 
 
 def bind_to(address: str) -> socket.socket:
@@ -55,7 +55,7 @@ def bind_to(address: str) -> socket.socket:
     except ConfigError:
         raise ConfigError(f"failed to validate listen address: {address}") from None
     try:
-        host, _ = split_host_port(resolve(host or "0.0.0.0", 0))
+        host, _ = split_host_port(resolve(host or "0.0.0.0", port=0))
     except OSError:
         raise ConfigError(f"listen tcp: lookup {host}: no such host") from None
     return bind(host, read_digits(port))

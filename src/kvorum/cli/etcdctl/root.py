@@ -117,8 +117,6 @@ _GLOBAL_FLAGS = (
 for _add in _GLOBAL_FLAGS:
     _add(ROOT)
 
-# Command groups
-
 LEASE = Group(
     "lease",
     "Lease related commands",

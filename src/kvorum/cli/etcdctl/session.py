@@ -70,6 +70,7 @@ class Session:
         await self.follow(learn_version(self.display, *forms))
 
     async def _make(self, call: Call) -> Any:
+        """Make a call. If `unary.py` has tried it, `failure` is the endpoint and the error."""
         method, failure = getattr(methods, call.rpc.name), call.failure
         with _IS_QUIET.set(call.is_quiet):
             return await self.client.transport.unary(
@@ -77,7 +78,7 @@ class Session:
                 method.request(**call.fields),
                 timeout_s=max(0.0, self.timeout_s - call.spent_s),
                 endpoint=call.endpoint,
-                first=failure and FirstAttempt(parse_endpoint(failure[0]), failure[1]),
+                first=failure and FirstAttempt(parse_endpoint(failure[0]), error=failure[1]),
             )
 
 

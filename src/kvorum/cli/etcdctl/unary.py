@@ -42,7 +42,7 @@ def run_unary(
         CommandError
     """
 
-    def steps(_: Settings, display: Display) -> Steps[None]:
+    def steps(_settings: Settings, display: Display) -> Steps[None]:
         show(display, (yield Call(rpc, fields)))
 
     run_steps(settings, steps)
@@ -149,7 +149,7 @@ class _Connections:
 
     def _dial(self, endpoint: str) -> BlockingConnection | None:
         settings, parts = self._settings, re.fullmatch(_ADDRESS, endpoint)
-        if parts is None or int(parts[4]) > _PORT_MAX:
+        if parts is None or int(parts[4]) > _PORT_MAX:  # not a plain host and port
             return None
         scheme, authority, host, port = parts.groups()
         try:

@@ -171,6 +171,7 @@ def _default(kind: Any) -> object:
 
 
 def _convert(kind: Any, value: int | bytes) -> object:
+    """Convert a varint, or the bytes of a field with a length, to its type in a `Schema`."""
     if (kind in (int, _int64)) != isinstance(value, int):
         raise ValueError("a field of the wrong type")
     if isinstance(value, int):

@@ -35,11 +35,7 @@ class Result:
 
 
 def check_format(form: str) -> None:
-    """Reject an unknown output format.
-
-    Raises:
-        CommandError: With exit code 4.
-    """
+    """Reject an unknown output format, with exit code 4."""
     if form not in FORMS:
         raise CommandError(Exit.BAD_FEATURE, "unsupported output format")
 

@@ -67,13 +67,13 @@ def perf(call: Context) -> None:
             bar = Bar(SECONDS)
             ticking = asyncio.ensure_future(_tick(bar))
             try:
-                results = await put_all(senders, _paced(load.amount), prefix, lambda: None)
+                results = await put_all(senders, _paced(load.amount), prefix, done=lambda: None)
             finally:
                 ticking.cancel()
             bar.finish()
         await _clean_up(call, session, prefix)
         if not _report_verdict(load, results):
-            raise CommandError(Exit.ERROR, None)
+            raise CommandError(Exit.ERROR, text=None)
 
     run(call, body)
 
@@ -109,7 +109,7 @@ def datascale(call: Context) -> None:
             )
         if results.errors:
             _print_errors(results)
-            raise CommandError(Exit.ERROR, None)
+            raise CommandError(Exit.ERROR, text=None)
         used = (after - before) / 1_048_576
         write_text(f"PASS: Approximate system memory used : {used:.2f} MB.\n")
 
@@ -126,7 +126,7 @@ def _load(call: Context, known: dict[str, Load]) -> Load:
 
 def _failed(text: str) -> CommandError:
     write_text(f"{text}\n")
-    return CommandError(Exit.ERROR, None)
+    return CommandError(Exit.ERROR, text=None)
 
 
 async def _check_prefix_empty(client: Client, prefix: bytes, quotes: str = "") -> None:
@@ -222,5 +222,5 @@ def _memory_of(session: Session, endpoint: str) -> int:
     try:
         found = METRIC.search(http_get(session.settings, endpoint, "/metrics"))
     except OSError, http.client.HTTPException:
-        return 0
+        return 0  # unknown
     return int(float(found[1])) if found else 0

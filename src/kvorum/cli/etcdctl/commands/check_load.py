@@ -99,7 +99,7 @@ class Bar:
         self._total = total
         self._started_s = self._drawn_s = perf_counter()
         self.done = 0
-        self._draw("")
+        self._draw(end="")
 
     def add(self) -> None:
         self.done += 1

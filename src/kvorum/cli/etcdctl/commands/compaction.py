@@ -14,12 +14,11 @@ def compaction(call: Context) -> None:
     if len(call.args) != 1:
         raise bad_args("compaction command needs 1 argument")
     try:
-        revision = parse_int(call.args[0], 10)
+        revision = parse_int(call.args[0], base=10)
     except GoParseError as error:
         raise CommandError(Exit.ERROR, str(error)) from None
 
     async def body(session: Session) -> None:
-        # A physical compaction has no timeout.
         timeout_s = None if call.get_bool("physical") else session.timeout_s
         await session.client.kv.compact(
             revision, physical=call.get_bool("physical"), timeout_s=timeout_s

@@ -37,7 +37,7 @@ def defrag(call: Context) -> None:
             else:
                 write_text(f"Finished defragmenting etcd member[{endpoint}]\n")
         if failed:
-            raise CommandError(Exit.ERROR, None)
+            raise CommandError(Exit.ERROR, text=None)
 
     run(call, body)
 

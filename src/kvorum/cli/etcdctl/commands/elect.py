@@ -45,7 +45,7 @@ def elect(call: Context) -> None:
                 return
             value = to_bytes(call.args[1])
             hold = await unless_interrupted(interrupted, election.campaign(value))
-            if hold is None:
+            if hold is None:  # a signal came before the election was won
                 raise CommandError(Exit.ERROR, "context canceled")
             await _lead(session, hold, interrupted, opened)
 

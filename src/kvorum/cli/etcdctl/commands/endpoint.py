@@ -29,7 +29,7 @@ def status(call: Context) -> None:
                 statuses.append(EndpointStatus(endpoint, response))
         display.endpoint_status(statuses)
         if failed:
-            raise CommandError(Exit.ERROR, None)
+            raise CommandError(Exit.ERROR, text=None)
 
     run_steps(load_settings(call), steps)
 

@@ -16,7 +16,7 @@ def move_leader(call: Context) -> None:
     if len(call.args) != 1:
         raise bad_args("move-leader command needs 1 argument")
     try:
-        target_id = parse_uint(call.args[0], 16)
+        target_id = parse_uint(call.args[0], base=16)
     except GoParseError as error:
         raise bad_args(str(error)) from None
 

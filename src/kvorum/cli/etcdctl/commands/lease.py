@@ -18,7 +18,7 @@ def grant(call: Context) -> None:
     if len(call.args) != 1:
         raise bad_args("lease grant command needs TTL argument")
     try:
-        ttl_s = parse_int(call.args[0], 10)
+        ttl_s = parse_int(call.args[0], base=10)
     except GoParseError as error:
         raise bad_args(f"bad TTL ({error})") from None
 
@@ -118,6 +118,6 @@ def _connected() -> Iterator[None]:
 
 def _lease_id(call: Context) -> int:
     try:
-        return parse_int(call.args[0], 16)
+        return parse_int(call.args[0], base=16)
     except GoParseError as error:
         raise bad_args(f"bad lease ID arg ({error}), expecting ID in Hex") from None

@@ -48,7 +48,7 @@ def lock(call: Context) -> None:
         opened = session.client.session(ttl_s=call.get_int("ttl"))
         async with until_interrupted(opened, grace_s) as interrupted:
             hold = await unless_interrupted(interrupted, opened.lock(name).acquire())
-            if hold is None:
+            if hold is None:  # a signal came before the lock was acquired
                 raise CommandError(Exit.ERROR, "context canceled")
             if words:
                 await _run_command(hold, words, interrupted)
@@ -118,6 +118,7 @@ def _signal_name(number: int) -> str:
 
 
 def _not_run(name: str, error: OSError) -> str:
+    """Say why a command could not be started, in the words of Go's os/exec."""
     if "/" not in name and isinstance(error, FileNotFoundError):
         return f'exec: "{name}": executable file not found in $PATH'
     return f"fork/exec {name}: {(error.strerror or str(error)).lower()}"

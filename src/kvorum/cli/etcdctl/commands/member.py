@@ -89,7 +89,7 @@ def _member_id(call: Context) -> int:
     if len(call.args) != 1:
         raise bad_args("member ID is not provided")
     try:
-        return parse_uint(call.args[0], 16)
+        return parse_uint(call.args[0], base=16)
     except GoParseError as error:
         raise bad_args(f"bad member ID arg ({error}), expecting ID in Hex") from None
 

@@ -21,7 +21,7 @@ from kvorum.cli.shared.settings import Settings, load_settings
 def member_list(call: Context) -> None:
     fields = {"linearizable": not is_serializable(call.get_str("consistency"))}
 
-    def steps(_: Settings, display: Display) -> Steps[None]:
+    def steps(_settings: Settings, display: Display) -> Steps[None]:
         members = yield Call(MEMBER_LIST, fields)
         yield from learn_version(display, "table")
         display.member_list(members)

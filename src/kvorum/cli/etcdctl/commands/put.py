@@ -56,7 +56,7 @@ def put_fields(
         raise bad_args("put command needs only 1 argument when 'ignore-value' is set")
     value = b"" if flags["ignore-value"] else _value(words, source)
     try:
-        lease = parse_int(flags["lease"], 16)
+        lease = parse_int(flags["lease"], base=16)
     except GoParseError as error:
         raise bad_args(f"bad lease ID ({error}), expecting ID in Hex") from None
     return {
@@ -70,6 +70,7 @@ def put_fields(
 
 
 def _value(words: Sequence[str], source: RequestInput | None) -> bytes:
+    """Return the VALUE argument, or else standard input. `source` is None inside a `txn`."""
     if len(words) > 1:
         return to_bytes(words[1])
     value = source.read() if source else b""

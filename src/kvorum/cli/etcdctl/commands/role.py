@@ -142,5 +142,5 @@ def _key_range(call: Context, words: Sequence[str]) -> tuple[bytes, bytes]:
     if from_key:
         return from_key_range(key)
     if not key:
-        return EVERYTHING_AFTER, b""
+        return EVERYTHING_AFTER, b""  # a key cannot be empty, so this is the lowest one, "\0"
     return key, to_bytes(words[1]) if len(words) > 1 else b""

@@ -45,11 +45,7 @@ class SnapshotFile:
         self._has_part_file = True
 
     def write(self, chunk: bytes) -> None:
-        """Append a chunk.
-
-        Raises:
-            CommandError: The write failed.
-        """
+        """Append a chunk. Raises CommandError if the write fails."""
         try:
             rest = memoryview(chunk)
             while rest:

@@ -90,7 +90,7 @@ def _parse_operation(line: bytes) -> RequestOp:
     name = _operation_name(words[0])
     if name is None:
         raise _invalid(line)
-    flag_set = flag_set_of(_OPERATIONS[name], [])
+    flag_set = flag_set_of(_OPERATIONS[name], inherited=[])
     try:
         flag_set.parse(words[1:])
     except FlagError:

@@ -103,6 +103,7 @@ class _Scanner:
         return key, operator[0], value or b""
 
     def _quoted(self) -> bytes | None:
+        """Consume a Go string literal and return its content, or None if there is no valid one."""
         self._match(_SPACES)
         raw = self._match(_BACK_QUOTED)
         if raw is not None:

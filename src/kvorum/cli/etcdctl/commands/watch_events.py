@@ -81,7 +81,7 @@ async def _run_command(command: Sequence[str], event: Event, revision: int) -> N
     if failure:
         words = " ".join(map(quote, command))
         write_error(f"command [{words}] error ({failure})\n")
-        raise CommandError(Exit.ERROR, None)
+        raise CommandError(Exit.ERROR, text=None)
 
 
 def _run_process(command: Sequence[str], environment: dict[str, str]) -> str:

@@ -98,7 +98,7 @@ class WatchShell:
 
 
 def _arguments(words: list[str]) -> WatchArguments:
-    flag_set: FlagSet = flag_set_of(watch, [])
+    flag_set: FlagSet = flag_set_of(watch, inherited=[])
     try:
         flag_set.parse(words)
     except FlagError as error:
@@ -141,7 +141,7 @@ class StdinLines:
             self._loop.call_soon_threadsafe(self._take, None)
 
     def _take(self, lines: list[bytes] | None) -> None:
-        if lines is None:
+        if lines is None:  # EOF
             self._ended = True
         else:
             self._lines += lines

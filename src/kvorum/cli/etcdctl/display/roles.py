@@ -30,6 +30,6 @@ def _line(permission: Permission) -> bytes:
 def range_text(key: bytes, range_end: bytes) -> bytes:
     if not range_end:
         return key
-    if range_end == EVERYTHING_AFTER:
+    if range_end == EVERYTHING_AFTER:  # "\0"; stock prints no closing bracket
         return b"[" + key + b", <open ended>"
     return b"[" + key + b", " + range_end + b")"

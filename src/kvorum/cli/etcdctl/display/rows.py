@@ -34,9 +34,9 @@ STATUS_COLUMNS: Final[Sequence[Column]] = (
 def status_table(statuses: Sequence[EndpointStatus]) -> tuple[list[str], list[list[str]]]:
     """Return headers and rows, with 3.6's columns if every member is 3.6 or later."""
     is_36 = bool(statuses) and all(is_since(V3_6, one.response.version) for one in statuses)
-    columns = [column for column in STATUS_COLUMNS if is_36 or not column[2]]
-    rows = [[one.endpoint, *(show(one.response) for _, show, _ in columns)] for one in statuses]
-    return ["endpoint", *(heading for heading, _, _ in columns)], rows
+    columns = [(heading, show) for heading, show, is_new in STATUS_COLUMNS if is_36 or not is_new]
+    rows = [[one.endpoint, *(show(one.response) for _, show in columns)] for one in statuses]
+    return ["endpoint", *(heading for heading, _ in columns)], rows
 
 
 def _unused_percent(response: StatusResponse) -> int:

@@ -185,10 +185,10 @@ class SimpleDisplay(Display):
         write_text("".join(f"{name}\n" for name in response.roles))
 
     def endpoint_status(self, statuses: Sequence[EndpointStatus]) -> None:
-        _write_rows(status_table(statuses)[1])
+        _write_rows(status_table(statuses)[1])  # without the headings
 
     def endpoint_hash_kv(self, hashes: Sequence[EndpointHash]) -> None:
-        _write_rows(hash_table(hashes)[1])
+        _write_rows(hash_table(hashes)[1])  # without the headings
 
     def _kv(self, kv: KeyValue, *, value_only: bool = False) -> bytes:
         key, value = kv.key, kv.value
@@ -208,7 +208,7 @@ def _type_line(event_type: int) -> bytes:
 
 def _in_hex(value: bytes) -> bytes:
     digits, text = value.hex().encode(), bytearray(b"\\x00") * len(value)
-    text[2::4], text[3::4] = digits[::2], digits[1::2]
+    text[2::4], text[3::4] = digits[::2], digits[1::2]  # fills in the 00 of each \x00
     return bytes(text)
 
 

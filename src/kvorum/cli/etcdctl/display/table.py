@@ -33,5 +33,6 @@ class TableDisplay(Display):
 
 
 def _print(headings: Sequence[str], rows: Sequence[Sequence[str]], versions: list[str]) -> None:
+    """Print a table, with the box borders of etcdctl 3.7 if all members' `versions` have them."""
     is_boxed = bool(versions) and all(is_since(V3_7, version) for version in versions)
     write_text(render(headings, rows, is_boxed=is_boxed))

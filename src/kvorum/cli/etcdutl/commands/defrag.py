@@ -30,7 +30,7 @@ def defrag(call: Context) -> None:
         except (KvorumError, OSError) as error:
             work.bar.clear()
             write_error(f"Failed to defragment etcd data[{data_dir}] ({describe(error)})\n")
-            raise CommandError(Exit.ERROR, None) from error
+            raise CommandError(Exit.ERROR, text=None) from error
         work.log.info(
             "finished defragmenting directory",
             path=path,

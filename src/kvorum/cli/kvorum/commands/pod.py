@@ -72,6 +72,7 @@ def _crl_variables(stack: ExitStack) -> dict[str, str]:
 
 
 def _read_release() -> tuple[Release, int]:
+    """Return the Helm release, whose URLs have `{}` for an ordinal, and this Pod's ordinal."""
     pod = _require_variable("ETCD_NAME")
     peer_url = _require_variable("ETCD_INITIAL_ADVERTISE_PEER_URLS")
     client_url = _require_variable("ETCD_ADVERTISE_CLIENT_URLS")
@@ -95,5 +96,5 @@ def _require_variable(name: str) -> str:
 @flag("name", STRING, "", "the name of the StatefulSet")
 @flag("host", STRINGS, [], "a name or address of the members; repeatable")
 def certificates(call: Context) -> None:
-    with offline(), work_directory("") as work:
+    with offline(), work_directory(parent="") as work:
         issue_secrets(call.get_str("name"), call.get_strings("host"), work, report_progress)

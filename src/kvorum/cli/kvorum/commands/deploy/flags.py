@@ -76,6 +76,7 @@ def _flags_with_password(call: Context) -> list[str]:
 
 
 def _has_password(flag: str) -> bool:
+    """Return whether `NAME=VALUE` has a secret. A `StoreUrl` differs if it has masked one."""
     name, _, value = flag.partition("=")
     url = StoreUrl(value)
     return bool(_PASSWORD.search(flag) or url.password or (name in STORE_FLAGS and url != value))

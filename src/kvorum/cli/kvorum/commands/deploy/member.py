@@ -124,7 +124,7 @@ def etcd_yaml(call: Context) -> None:
         call,
         "pod",
         "etcd.yaml",
-        lambda _: [],
+        lambda _name: [],  # a Pod has kubeadm's certificates
         image=image,
         is_36=version >= Version(3, 6),
         following="the kubelet starts it when it is in /etc/kubernetes/manifests",

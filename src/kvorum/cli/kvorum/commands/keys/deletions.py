@@ -1,6 +1,7 @@
 """`kvorum keys deletions`: what was deleted, when and where.
 
 A `Gap` is the revisions `(low, high]`, whose changes are unknown. A root is an API server's prefix.
+`BUSY` names Events, Leases and Pods. `History.deletions` yields gaps and `(key, revision)` pairs.
 """
 
 from collections import Counter
@@ -72,7 +73,7 @@ async def _deletions(operation: Operation) -> None:
 
     async with (
         open_history(operation, keys, is_shown) as history,
-        explaining_revisions(history, keys, 0, 0),
+        explaining_revisions(history, keys, first=0, last=0),
     ):
         since, deleted, gaps = await search_limit(operation, history, SEARCH_MS), [], []
         async for one in history.deletions(keys, since, await history.newest(keys)):

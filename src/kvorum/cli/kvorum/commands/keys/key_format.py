@@ -53,7 +53,7 @@ def same_command(operation: Operation, name: str, extra: str) -> str:
 
 def format_value(value: bytes) -> str:
     """Return a value quoted and truncated."""
-    text = quote(value[: 4 * SHOWN_CHARS])
+    text = quote(value[: 4 * SHOWN_CHARS])  # a character has up to 4 bytes
     if len(value) <= 4 * SHOWN_CHARS and len(text) <= SHOWN_CHARS:
         return text
     return f"{text[:SHOWN_CHARS]}… ({len(value)} bytes)"
@@ -88,6 +88,7 @@ def diff_lines(old: str, new: str) -> list[str]:
 
 
 def _hunk(before: list[str], after: list[str], changes: list[tuple[range, range]]) -> list[str]:
+    """Format one hunk. Each change is the indexes of the removed and of the added lines."""
     (first_old, first_new), (last_old, last_new) = changes[0], changes[-1]
     lead, trail = (
         min(CONTEXT_LINES, first_old.start),

@@ -148,6 +148,7 @@ class ObjectFormatter:
                     yield f"    {mark} {escape(path, keep='')}: {_one_line(text)}"
 
     def _text(self, value: Any) -> str:
+        """Format a field's value. A `Hidden` one is a Secret's, which its `repr` masks."""
         if isinstance(value, Hidden):
             return str(value.value) if self.shows_secrets else repr(value)
         return value if isinstance(value, str) else write_json(value)

@@ -47,6 +47,7 @@ def is_given(call: Context, *names: str) -> bool:
 
 
 def has_point(call: Context, side: str) -> bool:
+    """Return whether the revision or the time of `side`, `to` or `from`, is given."""
     return is_given(call, f"{side}-revision", f"{side}-time")
 
 
@@ -107,6 +108,7 @@ async def revision_of(operation: Operation, history: History, side: str) -> int:
 
 
 def since_ms(call: Context) -> int:
+    """Return --since, which is a time or a duration before now, in Unix milliseconds."""
     try:
         duration_ms = parse_duration_ns(call.get_str("since")) // NS_PER_MS
     except GoParseError:

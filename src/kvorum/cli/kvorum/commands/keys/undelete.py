@@ -117,7 +117,7 @@ async def _undelete(operation: Operation) -> None:
             undo.point = min(deleted.values(), default=1) - 1
             undo.values = [objects[key] for key in sorted(named)]
             if named and (restorer.adjusts or selection.namespace):
-                async with explaining_revisions(history, selection.keys, undo.point, 0):
+                async with explaining_revisions(history, selection.keys, undo.point, last=0):
                     undo = await plan_objects(history, selection, [(k, deleted[k]) for k in named])
                 if note := _decide_doubts(operation, history, selection, undo):
                     restorer.report.note(note)
@@ -136,7 +136,7 @@ async def _undelete(operation: Operation) -> None:
     restorer.finish("restored", (Skip.NEWER,))
     # A compaction leaves no trace of a deleted key. A single key is either found or refused.
     if end and not restorer.report.counts.total() and restorer.report.skips.keys() <= {Skip.NEWER}:
-        raise CommandError(Outcome.NOT_CHECKED, None)
+        raise CommandError(Outcome.NOT_CHECKED, text=None)
 
 
 def _selection_of(call: Context) -> Selection:

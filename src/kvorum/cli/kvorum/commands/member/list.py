@@ -30,7 +30,7 @@ async def _list(operation: Operation) -> None:
         operation.report_progress(f"warning: {text}")
     if problems:
         is_unknown = len(problems) == len(view.out_of_reach)
-        raise CommandError(Outcome.NOT_CHECKED if is_unknown else Outcome.FAILED, None)
+        raise CommandError(Outcome.NOT_CHECKED if is_unknown else Outcome.FAILED, text=None)
 
 
 def cluster_document(view: ClusterView) -> dict[str, object]:

@@ -63,7 +63,7 @@ def show(call: Context) -> None:
     certs = [_check_expiry(cert, call.get_int("days-left")) for cert in certs]
     show_certificates(call, certs)
     if any(cert.problems for cert in certs):
-        raise CommandError(Exit.ERROR, None)
+        raise CommandError(Exit.ERROR, text=None)
 
 
 def _check_expiry(cert: Certificate, min_days: int) -> Certificate:
@@ -105,7 +105,7 @@ def _fetch_certificate(url: str, call: Context) -> Certificate:
             "certificate, pass --cert and --key",
         ) from None
     chain = session.peer_chain()
-    served = inspect(url, [parse_cert(chain[0], f"{host}:{port}")], None)
+    served = inspect(url, [parse_cert(chain[0], f"{host}:{port}")], trusted=None)
     try:
         Verifier(trust, SERVER_AUTH).verify(chain, is_resumed=False).check_host(host)
     except PermissionError as error:

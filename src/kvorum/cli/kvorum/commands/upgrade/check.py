@@ -63,4 +63,4 @@ async def _check(operation: Operation) -> None:
         "\n".join(lines),
     )
     if blocked:
-        raise CommandError(Outcome.FAILED, None)
+        raise CommandError(Outcome.FAILED, text=None)
