@@ -64,7 +64,7 @@ async def race[T](slow: Awaitable[T], others: Awaitable[T]) -> T:
             errors = {task: task.exception() for task in tasks if task.done()}
             for task in sorted(errors, key=lambda task: errors[task] is not None):  # success first
                 error = errors[task]
-                if not isinstance(error, WireError) or kind_of(error) is Kind.FINAL:
+                if not isinstance(error, WireError) or kind_of(error) is Kind.FINAL:  # no retry
                     return task.result()
             if len(errors) == len(tasks):
                 # Prefer the timeout of `slow`: the others' error may say that nothing was sent.

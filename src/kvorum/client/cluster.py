@@ -149,7 +149,7 @@ class AutoSync:
                 return
             with suppress(KvorumError):  # keep the current endpoints
                 await Cluster(transport).sync()
-            del transport
+            del transport  # no strong reference during the sleep
 
     def _report(self, error: WireError) -> None:
         if not isinstance(error, ClientClosedError):

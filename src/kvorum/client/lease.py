@@ -171,12 +171,12 @@ class LeaseRevoker:
 
     def __init__(self, transport: Transport, patience: Patience) -> None:
         self._transport, self._patience = transport, patience
-        self._closes_at_s: float | None = None
+        self._closes_at_s: float | None = None  # None until the client's close begins
         self._is_closing = asyncio.Event()
         self._revoked_at_s = 0.0
         self._slots = asyncio.Semaphore(FIRST_SLOTS)
         self._calls_count = 0
-        self._overdue: deque[int] = deque()
+        self._overdue: deque[int] = deque()  # the leases that `_run` retries in the background
         self._task: asyncio.Task[None] | None = None
 
     async def close(self) -> None:

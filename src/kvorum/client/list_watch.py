@@ -156,7 +156,7 @@ class ListWatch[VersionT: Version]:
                 if may_resume:
                     self._watch(is_resumed=True)
                 else:
-                    await self.load(None)
+                    await self.load(timeout_s=None)
                 break
             except WireError as error:
                 # Damage lasts until an operator acts, so the caller of a start must learn of it.

@@ -23,8 +23,8 @@ class Mirror:
 
     async def pages(self) -> AsyncGenerator[list[KeyValue]]:
         """Yield all keys under the prefix, in pages."""
-        start = self._prefix or EVERYTHING_AFTER
-        pages = Pages(self._client, start, self._end, self.revision, None)
+        start = self._prefix or EVERYTHING_AFTER  # the byte 0, which is also the lowest key
+        pages = Pages(self._client, start, self._end, self.revision, timeout_s=None)
         while not pages.is_done:
             page = await pages.read()
             self.revision = pages.revision
@@ -39,5 +39,5 @@ class Mirror:
             start_revision=self.revision + 1,
             require_leader=require_leader,
         )
-        watcher.history.add(self._header)
+        watcher.history.add(self._header)  # so that it notices a restore since the read
         return watcher

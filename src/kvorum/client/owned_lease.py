@@ -56,7 +56,7 @@ class OwnedLease:
         return self._end
 
     async def _wait_for(self, revocation: asyncio.Task[None]) -> None:
-        async with self._client._patience.limit():
+        async with self._client._patience.limit():  # ends only the wait, once the budget is spent
             await result_of(revocation)
 
     async def _revoke(self) -> None:

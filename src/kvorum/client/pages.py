@@ -113,6 +113,7 @@ async def read_range(
 
 
 def _may_be_too_large(error: WireError) -> bool:
+    """Return whether a smaller page may succeed: this one was too slow, or hit a size limit."""
     if isinstance(error, DeadlineExceededError):
         return not isinstance(error, ConnectDeadlineError)
     return status_of(error) is Code.RESOURCE_EXHAUSTED

@@ -60,6 +60,7 @@ class ResumeChecks:
             self.task = spawn(self._run(), "kvorum-resume", watcher._reject_withheld)
 
     def _expect(self) -> _Expected:
+        """Return what the store must have had at the watcher's revision, buffer included."""
         contents = dict(self._contents)
         for event in self._watcher._buffered_events():
             if event.type == Event.PUT:
@@ -76,7 +77,7 @@ class ResumeChecks:
             self._watcher._withhold_after(expected.revision)
             if not await backoff.persist(activity, partial(self._is_stored, expected)):
                 raise ClusterRestoredError
-        self._watcher._withhold_after(None)
+        self._watcher._withhold_after(None)  # all have passed, so deliver everything
         self.task = None
 
     async def _is_stored(self, expected: _Expected) -> bool:

@@ -43,7 +43,7 @@ def is_reliable_version(version: str) -> bool:
         return False
     major, minor, patch = map(int, parts.groups())
     first = FIRST_RELIABLE_PATCH.get((major, minor))
-    return (major, minor) > (3, 5) if first is None else patch >= first
+    return (major, minor) > (3, 5) if first is None else patch >= first  # all since 3.6 are
 
 
 async def has_reliable_progress(transport: Transport, endpoint: str, member_id: int) -> bool | None:

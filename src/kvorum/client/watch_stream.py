@@ -138,7 +138,7 @@ class WatchStream:
             self._create(watcher)
 
     def request_progress(self) -> None:
-        self._progress.is_awaited = self._progress.is_shown = True
+        self._progress.is_awaited = self._progress.is_shown = True  # the application gets it
         self._send_progress_request()
 
     async def close(self) -> None:
@@ -186,6 +186,7 @@ class WatchStream:
         return bool(self._pending or self._running or self._paused)
 
     def _may_resume(self, error: WireError) -> bool:
+        """Return whether to reopen the stream after `error`. New tokens have a limited count."""
         if isinstance(error, NoLeaderError) and self.require_leader:
             return any(one.waits_for_leader and not one.is_done for one in self._watchers())
         if self._transport.renews_token(error):
@@ -439,7 +440,7 @@ class WatchStream:
             elif progress.is_reliable:
                 watcher.advance(response.header)
             if progress.is_shown and watcher.backlog[0] < self._limits.responses_max:
-                watcher.on_progress(shown)
+                watcher.on_progress(shown)  # dropped if its buffer has too many responses
 
     def _on_created(self, watcher: Watcher, response: WatchResponse) -> None:
         self._is_healthy = self._asks_for_leader

@@ -46,7 +46,7 @@ class Bootstrap:
                 type=EntryType.CONF_CHANGE,
                 term=BOOTSTRAP_TERM,
                 index=index,
-                data=add_change(0, member).encode(),
+                data=add_change(request_id=0, member=member).encode(),
             )
             for index, member in enumerate(self.members, start=1)
         ]

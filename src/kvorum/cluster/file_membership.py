@@ -19,7 +19,7 @@ class _Buckets:
 
     def range(self, bucket: Bucket, start: bytes, end: bytes, /) -> Iterator[Row]:
         for rows in self._source.rows(bucket.name, start):
-            yield from (row for row in rows if row[0] < end)
+            yield from (row for row in rows if row[0] < end)  # a row is (key, value)
 
 
 def read_membership(source: DatabaseFile) -> MembershipReader:

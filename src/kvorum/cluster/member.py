@@ -51,11 +51,7 @@ class Member:
 
     @classmethod
     def decode(cls, data: bytes | str) -> Member:
-        """Decode a record.
-
-        Raises:
-            DecodeError: it is malformed.
-        """
+        """Decode what `encode` returns. Raise DecodeError if it is malformed."""
         return cls.from_record(gojson.loads_object(data, "member record"))
 
     @classmethod
@@ -64,8 +60,8 @@ class Member:
         return cls(
             id=_member_id(record.get("id", 0)),
             peer_urls=_strings(record, "peerURLs"),
-            is_learner=_typed(record, "isLearner", bool, False),
-            name=_typed(record, "name", str, ""),
+            is_learner=_typed(record, "isLearner", bool, default=False),
+            name=_typed(record, "name", str, default=""),
             client_urls=_strings(record, "clientURLs"),
         )
 

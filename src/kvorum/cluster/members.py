@@ -75,7 +75,7 @@ class Cluster:
         That is the cluster version, or its own while that is unset or only `MIN_CLUSTER_VERSION`.
         """
         if self.version is None or self.version == MIN_CLUSTER_VERSION:
-            return own.cluster
+            return own.cluster  # X.Y.0, without the patch
         return min(self.version, own.cluster)
 
     def is_at_least(self, version: Version) -> bool:
@@ -287,13 +287,12 @@ def _change(kind: ConfChangeType, request_id: int, member_id: int, context: Any)
 
 
 def add_change(request_id: int, member: Member) -> ConfChange:
-    """Build the configuration change that adds a voter or learner."""
     kind = ConfChangeType.ADD_LEARNER_NODE if member.is_learner else ConfChangeType.ADD_NODE
     return ConfChange(id=request_id, type=kind, node_id=member.id, context=member.encode())
 
 
 def remove_change(request_id: int, member_id: int) -> ConfChange:
-    return _change(ConfChangeType.REMOVE_NODE, request_id, member_id, None)
+    return _change(ConfChangeType.REMOVE_NODE, request_id, member_id, context=None)
 
 
 def update_change(
@@ -309,6 +308,5 @@ def update_change(
 
 
 def promote_change(request_id: int, member_id: int) -> ConfChange:
-    """Build the configuration change that promotes a learner."""
     context = {"id": member_id, "peerURLs": None, "isPromote": True}
-    return _change(ConfChangeType.ADD_NODE, request_id, member_id, context)
+    return _change(ConfChangeType.ADD_NODE, request_id, member_id, context)  # Raft has no promote

@@ -163,4 +163,4 @@ class MembershipStore(MembershipReader):
 
 def _damaged(bucket: Bucket, key: bytes, reason: str) -> CorruptionError:
     where = f"database, bucket {bucket.name.decode()}, key {key.decode(errors='replace')}"
-    return DamageError(where, None, reason, ADVICE)
+    return DamageError(where, offset=None, reason=reason, advice=ADVICE)

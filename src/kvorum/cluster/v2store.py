@@ -56,6 +56,7 @@ class _Tree:
 
 
 def _node(path: str, index: int, value: str | None = None) -> dict[str, Any]:
+    """Build a file with `value`, or without one a directory, created at store index `index`."""
     return {
         "Path": path,
         "CreatedIndex": index,

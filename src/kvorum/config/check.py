@@ -44,11 +44,7 @@ def not_supported(what: str) -> ConfigError:
 
 
 def check(config: Config) -> None:
-    """Validate a whole configuration.
-
-    Raises:
-        ConfigError: For the first problem found.
-    """
+    """Raise ConfigError for the first problem in a whole configuration."""
     check_log_settings(config)
     _check_bind(config.listen_peer_urls, "--listen-peer-urls")
     _check_bind(config.listen_client_urls, "--listen-client-urls")
@@ -92,11 +88,7 @@ def check(config: Config) -> None:
 
 
 def check_bounds(options: Options) -> None:
-    """Reject values below their option's `least`.
-
-    Raises:
-        ConfigError: For the first such value.
-    """
+    """Raise ConfigError for the first value below `least`, the minimum that its option declares."""
     for field in fields(options):
         option: Option | None = field.metadata.get(OPTION)
         if option is None or option.least is None or getattr(options, field.name) >= option.least:

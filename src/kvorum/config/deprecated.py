@@ -11,6 +11,7 @@ DEPRECATED_SINCE: Final = Version(3, 6)
 
 
 def _text(name: str, instead: str, v: str = "v") -> str:
+    """Build a warning. `v` precedes the versions: some of etcd's texts have none."""
     return (
         f"--{name} is deprecated in {v}3.6 and will be decommissioned in {v}3.7. "
         f"Use {instead} instead."

@@ -121,11 +121,7 @@ class TlsOptions(Options):
 
 
 def check_tls(config: TlsOptions) -> None:
-    """Validate the TLS options.
-
-    Raises:
-        ConfigError: With etcd's text.
-    """
+    """Raise ConfigError, with etcd's text, if the TLS options are invalid."""
     lowest, highest = config.tls_min_version, config.tls_max_version
     for version in (lowest, highest):
         if version and version not in TLS_VERSIONS:

@@ -14,11 +14,7 @@ RANGE_ERROR = "value out of range"
 
 
 def parse_bool(text: str) -> bool:
-    """Parse a boolean.
-
-    Raises:
-        ConfigError: `parse error`.
-    """
+    """Parse a boolean as Go does, or raise ConfigError with `parse error`."""
     try:
         return values.parse_bool(text)
     except GoParseError as error:
@@ -26,35 +22,23 @@ def parse_bool(text: str) -> bool:
 
 
 def parse_uint(text: str, bits: int = 64) -> int:
-    """Parse an unsigned integer.
-
-    Raises:
-        ConfigError: `parse error` or `value out of range`.
-    """
+    """Parse an unsigned Go literal, such as `0x1f`, or raise ConfigError with `flag`'s text."""
     try:
-        return values.parse_uint(text, 0, bits)
+        return values.parse_uint(text, base=0, bits=bits)
     except GoParseError as error:
         raise _short(error) from None
 
 
 def parse_int(text: str, bits: int = 64) -> int:
-    """Parse a signed integer.
-
-    Raises:
-        ConfigError: `parse error` or `value out of range`.
-    """
+    """Like `parse_uint`, for a signed integer."""
     try:
-        return values.parse_int(text, 0, bits)
+        return values.parse_int(text, base=0, bits=bits)
     except GoParseError as error:
         raise _short(error) from None
 
 
 def parse_duration_ns(text: str) -> int:
-    """Parse a duration such as `1h15m30.5s` to nanoseconds.
-
-    Raises:
-        ConfigError: With Go's text, such as `time: invalid duration "…"`.
-    """
+    """Parse a duration such as `1h15m30.5s`, or raise ConfigError with Go's full text."""
     try:
         return values.parse_duration_ns(text)
     except GoParseError as error:

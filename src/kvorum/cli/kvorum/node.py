@@ -48,7 +48,7 @@ class LocalNode:
             operation.checks.report_progress = lambda text: report_progress(complete(text))
             try:
                 await work(operation)
-            except ConnectDeadlineError:
+            except ConnectDeadlineError:  # no member responds: report what on this node may be why
                 for finding in (*check_copies(self.manifest), *check_image_and_data(self._pod)):
                     operation.report_progress(f"{finding.text}. {finding.remediation}")
                 if not self._has_connection_flag and (problem := _read_problem(self.manifest)):
@@ -79,7 +79,7 @@ class LocalNode:
 
 
 def _read_problem(manifest: Path) -> str:
-    """Return why the cluster was not looked for in a manifest; empty if there is none."""
+    """Return why a manifest is unusable, with advice; empty if it is fine or missing."""
     try:
         read_manifest(manifest)
     except PermissionError:

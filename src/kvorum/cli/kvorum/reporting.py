@@ -36,7 +36,7 @@ def show(text: str) -> None:
 
 
 def show_result(call: Context, document: Mapping[str, Any], text: str = "") -> None:
-    """Print a command's result: `text`, or `document` with --output=json."""
+    """Print `document` with --output=json; else `text`, or without one the fields as rows."""
     if call.get_str("output") == "json":
         show(write_json(document, indent=1, ensure_ascii=False) + "\n")
     elif text:

@@ -24,7 +24,7 @@ def help_of(root: Group, found: ResolvedCommand) -> str:
     if isinstance(command, Group):
         text = [f"{command.summary}."]
         children = filter(None, map(command.listed, command.names))
-        rows = children if root.is_own else _leaves(command, "")
+        rows = children if root.is_own else _leaves(command, path="")  # etcd's tools list all
         commands = _section("Commands", sorted(rows))
     else:
         text = [f"{command.summary}.", *command.text.replace("{program}", root.name).split("\n\n")]

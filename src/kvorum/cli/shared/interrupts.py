@@ -49,7 +49,7 @@ def cleanup_on_signal() -> Iterator[None]:
         if pending:
             raise pending.pop()
 
-    def on_signal(signal_number: int, _: FrameType | None) -> None:
+    def on_signal(signal_number: int, _frame: FrameType | None) -> None:
         for signum in _SIGNALS:  # while the cleanup runs
             signal.signal(signum, signal.SIG_IGN)
         pending.append(_InterruptedError(signal_number))
@@ -79,7 +79,7 @@ def cleanup_on_signal() -> Iterator[None]:
 def _running_loop() -> asyncio.AbstractEventLoop | None:
     try:
         loop: asyncio.AbstractEventLoop = sys.modules["asyncio"].get_running_loop()
-    except KeyError, AttributeError, RuntimeError:  # etcdutl runs without
+    except KeyError, AttributeError, RuntimeError:  # asyncio is not imported, or no loop runs
         return None
     return loop
 

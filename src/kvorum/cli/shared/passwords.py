@@ -17,7 +17,7 @@ def prompt_password(prompt: str) -> str:
 
     Ctrl-C still kills the process by its signal, but only after the terminal has been restored.
     """
-    if not os.isatty(0):
+    if not os.isatty(0):  # stdin is not a terminal
         write_text(prompt)
         password = read_piped()
         write_text("\n")

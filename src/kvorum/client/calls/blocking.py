@@ -125,7 +125,7 @@ class BlockingConnection:
             self._sock.setblocking(False)
             if context is not None:
                 self._tls = _Tls(context, host)
-            if not isinstance(address, str):
+            if not isinstance(address, str):  # a str is the path of a Unix socket
                 self._sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
             self._sock.connect(address)
         except BlockingIOError:
@@ -297,7 +297,7 @@ class _Call(CallState):
         """Go on waiting on an event loop. That is rare, so polling will do."""
         while True:
             received_s = self._connection.received_s
-            if (response := self._step(0.0)) is not None:
+            if (response := self._step(until_s=0.0)) is not None:
                 return response
             await asyncio.sleep(_POLL_S if received_s == self._connection.received_s else 0)
 
@@ -332,6 +332,7 @@ class _Tls:
         self._is_verified = False
 
     def encrypt(self, http2: ClientConnection) -> bytes:
+        """Return the bytes to send: the handshake's, and after it the output of `http2`."""
         if not self._is_verified:
             self.decrypt(b"", http2)  # starts the handshake
         if self._is_verified and http2.output:
@@ -348,4 +349,4 @@ class _Tls:
                 http2.receive(plain)
         except self._wants_read:
             return
-        http2.lost(CLOSED)
+        http2.lost(CLOSED)  # an empty read: the server has closed the TLS session

@@ -126,7 +126,7 @@ class CallState:
             return
         self._buffer += chunk
         if ended:
-            self.on_abort("server closed the stream without sending trailers", False)
+            self.on_abort("server closed the stream without sending trailers", was_refused=False)
         else:
             self._on_readable()
 
@@ -146,12 +146,13 @@ class CallState:
         self._end(DeadlineExceededError(self._endpoint))
 
     def _reject(self, error: WireError) -> None:
+        """Fail the call from our side: drop the unread messages, and reset the stream."""
         self._buffer.clear()
         self._connection.http2.cancel(self._stream)
         self._end(error)
 
     def _end(self, error: WireError | None) -> None:
-        self._is_done, self._error = True, error
+        self._is_done, self._error = True, error  # None means the status OK
 
     def _is_due(self) -> bool:
         """Return whether the deadline has passed."""

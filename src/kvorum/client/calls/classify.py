@@ -87,6 +87,7 @@ _RESUMABLE: Final = (Kind.UNSENT, Kind.LOST, Kind.UNAVAILABLE, Kind.TRANSIENT)
 
 
 def kind_of(error: WireError) -> Kind:
+    """Classify by the nearest class; a bare `StatusError` by its text, else by its code."""
     if not isinstance(error, StatusError):
         return next((_BY_CLASS[cls] for cls in type(error).__mro__ if cls in _BY_CLASS), Kind.FINAL)
     by_code = Kind.TRANSIENT if error.status in _TRANSIENT_CODES else Kind.FINAL

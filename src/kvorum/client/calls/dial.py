@@ -33,7 +33,7 @@ class Dialer:
         self._tls = tls.contexts if isinstance(tls, LoadedTls) else None
         if tls is not None and self._tls is None:
             self._tls = ClientTls(tls, verify=verify)
-        self._needs_go_rules: set[str] = set()
+        self._needs_go_rules: set[str] = set()  # endpoints whose certificate OpenSSL rejected
 
     def is_secure(self, endpoint: Endpoint) -> bool:
         use = endpoint.tls
@@ -68,7 +68,7 @@ class Dialer:
         """Connect. If OpenSSL rejects the certificate, reconnect and verify by Go's rules."""
         sock = await _open_socket(endpoint)
         if not self.is_secure(endpoint):
-            return await _open(sock, endpoint, None)
+            return await _open(sock, endpoint, context=None)
         with closed_on_error(sock):  # only now: loading the system's CAs is slow
             tls = self._tls = self._tls or ClientTls(TlsOptions(), verify=self._verify)
         if endpoint.text not in self._needs_go_rules:
@@ -105,6 +105,7 @@ class _PendingProtocol(asyncio.Protocol):
 async def _open(
     sock: socket.socket, endpoint: Endpoint, context: SSLContext | None
 ) -> _PendingProtocol:
+    """Put a connected socket on the event loop, after a TLS handshake if `context` is given."""
     loop = asyncio.get_running_loop()
     create: Any = loop.create_unix_connection if endpoint.is_unix else loop.create_connection
     pending = _PendingProtocol(sock)

@@ -70,6 +70,7 @@ class DirectCalls:
         endpoint: str | None = None,
     ) -> ResponseT:
         deadline, first = Deadline(timeout_s), None
+        # Try it on this thread, unless it names an endpoint, or the loop or the lock is busy.
         if endpoint is None and len(self._on_loop) < BATCHED_CALLS and self._lock.acquire(False):
             try:
                 outcome = self._attempt(method, request, deadline)
@@ -93,7 +94,7 @@ class DirectCalls:
         """Close the connections. A call in flight raises `ClientClosedError`."""
         for connection in tuple(self._connections.values()):
             connection.abort()
-        if self._lock.acquire(False):  # otherwise `_close_if_idle` does the rest
+        if self._lock.acquire(blocking=False):  # otherwise `_close_if_idle` does the rest
             try:
                 for connection in tuple(self._connections.values()):
                     self._drop(connection)
@@ -165,6 +166,7 @@ class DirectCalls:
     def _continue_dial(
         self, endpoint: Endpoint, connection: BlockingConnection
     ) -> BlockingConnection | None:
+        """Return the connection once it is ready; None while it dials, or if the dial fails."""
         connection.continue_dial(_NO_WAIT)
         if connection.can_call():
             return connection
@@ -176,7 +178,7 @@ class DirectCalls:
 
     def _close_if_idle(self, connection: BlockingConnection) -> None:
         """Run on the loop, again and again, until the connection is idle or closed."""
-        if monotonic() - connection.received_s >= IDLE_S and self._lock.acquire(False):
+        if monotonic() - connection.received_s >= IDLE_S and self._lock.acquire(blocking=False):
             try:
                 if self._connections.get(connection.endpoint) is connection:  # not handed over
                     self._drop(connection)

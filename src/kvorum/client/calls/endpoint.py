@@ -263,4 +263,5 @@ class EndpointRing:
 
 
 def _index_of(endpoint: Endpoint, endpoints: Sequence[Endpoint]) -> int:
+    """Return the position of `endpoint`, or 0 if it has been removed."""
     return next((index for index, other in enumerate(endpoints) if other.text == endpoint.text), 0)

@@ -107,7 +107,7 @@ class GrpcCall(CallState):
         if self._is_due():
             self._expire()
         elif self.silent_s + _TIMER_SLACK_S >= self._patience_s:
-            self._patience_s, self._is_silent = inf, True
+            self._patience_s, self._is_silent = inf, True  # a silence is reported only once
             _wake(self._readable)
         self._set_timer()
 

@@ -90,7 +90,7 @@ class VerifyingSession:
             rejection = ssl.SSLCertVerificationError(ssl.SSL_ERROR_SSL, f"x509: {error}")
             rejection.verify_code, rejection.verify_message = 0, str(error)
             raise rejection from None
-        self._verify_chain = None
+        self._verify_chain = None  # accepted, so later steps do not verify it again
 
     def _read_chain(self) -> list[bytes]:
         """Return the path that OpenSSL has verified, or without verification what was sent."""

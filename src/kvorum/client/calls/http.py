@@ -78,6 +78,7 @@ class _Session:
         self.inner: Any = context.wrap_bio(self._incoming, self._outgoing, server_hostname=host)
 
     def handshake(self, data: bytes) -> bool:
+        """Take bytes from the server, and return whether the handshake is complete."""
         self._incoming.write(data)
         with suppress(ssl.SSLWantReadError):
             self.inner.do_handshake()

@@ -108,14 +108,14 @@ class Backoff:
         """Record a failure and return the delay before the next attempt."""
         self._failures_count += 1
         if self._failures_count % len(self._ring):
-            return 0.0
+            return 0.0  # another endpoint is still untried in this round
         return next(self._delays)
 
     async def persist[T](
         self,
         activity: str,
         attempt: Callable[[], Awaitable[T]],
-        gives_up: Callable[[WireError], bool] = lambda _: False,
+        gives_up: Callable[[WireError], bool] = lambda _error: False,
     ) -> T:
         """Repeat `attempt` after each transient error, unless `gives_up` is true of it."""
         while True:

@@ -100,7 +100,7 @@ def _parse(fields: dict[bytes, bytes]) -> Head:
         return Head(is_grpc, _CODES.get(fields[b"grpc-status"], Code.UNKNOWN), text)
     if http_status != b"200":
         text = f"unexpected HTTP status code received from server: {repr(http_status)[2:-1]}"
-        return Head(False, _HTTP_CODES.get(http_status, Code.UNKNOWN), text)
+        return Head(is_grpc=False, code=_HTTP_CODES.get(http_status, Code.UNKNOWN), text=text)
     if b":status" in fields and not is_grpc:
         return Head(False, Code.UNKNOWN, f'unexpected content-type "{repr(kind)[2:-1]}"')
     return Head(is_grpc, Code.UNAVAILABLE, "server closed the stream without sending a status")

@@ -80,10 +80,10 @@ class Stream[RequestT: Message, ResponseT: Message]:
         """Return only if its token has been replaced before the first response."""
         await self._tokens.wait_for_replacement()
         if not self._is_new or self.token == self._tokens.cached:
-            await asyncio.Event().wait()
+            await asyncio.Event().wait()  # not outdated: wait until cancelled
 
     def on_overdue(self) -> None:
-        """Take note that the caller has given up waiting for a response."""
+        """Note that the caller has given up. If nothing has arrived, the token may be why."""
         if self._is_new:
             self._tokens.on_silence(self.token, self._call.connection)
 

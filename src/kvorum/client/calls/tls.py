@@ -143,7 +143,7 @@ class _Contexts:
             context = self._new(self.roots)
             context.rejection_hint = _NO_GO_RULES
             return context
-        return self._new(None, partial(_verify_as_go, verifier))
+        return self._new(roots=None, verify_chain=partial(_verify_as_go, verifier))
 
     def _new(
         self, roots: list[bytes] | None, verify_chain: VerifyChain | None = None

@@ -48,7 +48,7 @@ def read_files(files: TlsFiles, *, verify: bool) -> tuple[list[bytes] | None, by
 
 
 def _check_usage(path: Sequence[bytes], _host: str) -> None:
-    """Leave a path to Go's rules if OpenSSL may have accepted it without serverAuth."""
+    """Reject a chain that OpenSSL may have accepted without serverAuth, so Go's rules decide."""
     if any(oid in cert for cert in path for oid in _GATED_CRYPTO_OIDS):
         raise PermissionError("certificate specifies an incompatible key usage")
 

@@ -132,7 +132,7 @@ class Transport:
     def as_caller(self, token: str | None, *, require_leader: bool) -> Transport:
         """Return a transport on the same connections with another caller's token, for proxying."""
         other = copy(self)
-        other._token = TokenSource(None, None, self._authenticate, token)
+        other._token = TokenSource(None, None, self._authenticate, token)  # no user or password
         other._token.is_forwarded = token is not None
         other.unary_metadata = REQUIRE_LEADER if require_leader else ()
         other._may_seek_leader = False  # the caller has its own timeout and retries
@@ -325,10 +325,10 @@ class Transport:
                 self._attempt,
                 replace(endpoint, member_id=0),
                 STATUS,
-                b"",
-                deadline,
-                None,
-                self.unary_metadata,
+                request=b"",  # an encoded StatusRequest, which has no fields
+                deadline=deadline,
+                patience_s=None,
+                asks=self.unary_metadata,
             )
             connection.member_ids = {(await ask()).header.member_id, (await ask()).header.member_id}
 
@@ -390,7 +390,7 @@ class Transport:
         Raises:
             WireError: Could not connect (the client fails over) or could not get a token.
         """
-        endpoint, no_deadline = self._stream_endpoint(self.ring), Deadline(None)
+        endpoint, no_deadline = self._stream_endpoint(self.ring), Deadline(timeout_s=None)
         try:
             if len(self.ring) > 1:
                 endpoint = await self.balancer.connect(endpoint, no_deadline)
@@ -404,7 +404,7 @@ class Transport:
         return Stream(endpoint, method, call, token, self._token)
 
     def _stream_endpoint(self, ring: EndpointRing) -> Endpoint:
-        if ring is not self.ring:
+        if ring is not self.ring:  # the caller has named one endpoint
             return ring.current
         return self.balancer.choose(asyncio.get_running_loop(), ring.current)
 
@@ -520,6 +520,7 @@ async def _response[RequestT: Message, ResponseT: Message](
 
 @contextmanager
 def _suppress_final() -> Iterator[None]:
+    """Swallow the errors that a retry would not mend, and let transient ones through."""
     try:
         yield
     except WireError as error:

@@ -84,7 +84,7 @@ class Queue:
             kv, header = await self._find_predecessor(client, created)
             if kv is None:
                 return
-            if kv.key != key_of(self.name, kv.lease):
+            if kv.key != key_of(self.name, kv.lease):  # not named like an ordinary waiter's key
                 _log.warning("the lock or election %r waits for the key %r", self.name, kv.key)
             await wait_for_event(client, kv.key, self.is_departure, header)
 
@@ -93,7 +93,7 @@ class Queue:
         response = await client.kv.range(request, timeout_s=None)
         if all(map(self.is_waiter, response.kvs)):
             return next(iter(response.kvs), None), response.header
-        waiters, header = await self._list_waiters(client, None)
+        waiters, header = await self._list_waiters(client, timeout_s=None)
         older = (kv for kv in waiters if kv.create_revision < created)
         return max(older, key=_created, default=None), header
 
