@@ -367,7 +367,6 @@ def _certificates(evidence: Evidence) -> Findings:
 def certificate_finding(
     target: str, what: str, expiry: datetime, check: Check = Check.CERTIFICATE
 ) -> Finding:
-    """Return the finding on a certificate's remaining lifetime."""
     days, date = days_until(expiry), f"{expiry.astimezone(UTC):%Y-%m-%d}"
     left = pluralize(days, "day")
     value, text = f"{date} ({left})", f"{what} is valid until {date}, {left}"

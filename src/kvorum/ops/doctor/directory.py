@@ -31,7 +31,7 @@ def check_data_dir(data_dir: Path, wal_dir: Path | None) -> Findings:
     """
     target = "data directory"
     if not path_exists(wal_dir or data_dir / "member" / "wal"):  # raises, and names the rescue
-        Survivor.read(data_dir, wal_dir, Checks(lambda _: None))
+        Survivor.read(data_dir, wal_dir, Checks(lambda _progress: None))
     if problems := verify_data_dir(data_dir, wal_dir):
         fix = (
             "If the other members are healthy, see `kvorum member replace --help`. "

@@ -161,7 +161,7 @@ async def _busiest(client: Client, view: ClusterView, seconds: float) -> Busiest
     try:
         # A mixed cluster is sampled twice: by its Kvorum members, and then by a watch.
         async with asyncio.timeout(2 * seconds + BUSY_LATE_S_MAX):
-            return await find_busiest(client, b"", seconds)
+            return await find_busiest(client, prefix=b"", seconds=seconds)
     except WireError as error:
         return describe(error)
     except TimeoutError, RefusedError:

@@ -19,7 +19,7 @@ async def check_peer_access(
     *,
     verify: bool,
 ) -> list[Finding]:
-    """Return a warning for each member that lets us in. `certificates` is as in `Evidence`."""
+    """Warn of each member that lets us in. `certificates` has each peer URL's expiry or error."""
     if tls is None or not tls.cert_file:
         return []
     own = read_chain(tls.cert_file, any_label=True)[0]

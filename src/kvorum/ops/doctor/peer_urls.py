@@ -48,7 +48,7 @@ async def check_peer_urls(
     *,
     verify: bool,
 ) -> list[Finding]:
-    """Return a finding for each member in `probes`. `certificates` is as in `Evidence`."""
+    """Judge each member in `probes`. `certificates` has each https peer URL's expiry or error."""
     members = [member for member in view.members if member.id in probes]
     links = {member.id: _links_to(member, view, probes) for member in members}
     for _ in range(RECHECKS_COUNT):
@@ -164,6 +164,7 @@ def _signs(member: MemberView, settings: PeerSettings) -> Iterator[bool]:
 
 
 def _is_reached_directly(member: MemberView, settings: PeerSettings) -> bool:
+    """Return whether we reach it at a client URL that it advertises, and not by a tunnel."""
     if _is_loopback(member.endpoint) and not settings.is_local:
         return False  # a forwarded port may have the number that the member advertises
     advertised = {parse_endpoint(url).address for url in member.client_urls}
@@ -188,7 +189,7 @@ def _responds(
     if _is_loopback(url) and not settings.is_local:
         return False  # it would lead to this machine
     if url.startswith("http://"):  # another cluster may have taken over the address
-        return b'"id":%d,' % member.id in fetch(url, "/members", None)
+        return b'"id":%d,' % member.id in fetch(url, "/members", None)  # no TLS options
     return isinstance(certificates.get(url), datetime)
 
 

@@ -10,5 +10,5 @@ INVISIBLE: Final = re.compile(
 
 
 def visible(text: str) -> str:
-    """Escape them as JSON does, and YAML within double quotes."""
+    """Escape the `INVISIBLE` characters as JSON does, and YAML within double quotes."""
     return INVISIBLE.sub(lambda match: f"\\u{ord(match[0]):04x}", text)

@@ -41,7 +41,7 @@ class Skip(Enum):
 
 
 Planned = tuple[Difference, Skip | None]
-"""A change, and why it will not be made."""
+"""A change from `before` to `after` (None: no key), and why it is skipped, if it is."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -77,7 +77,7 @@ class Leases:
 
     def __init__(self, client: Client, without_lease: bool) -> None:
         self._client, self._without_lease = client, without_lease
-        self._exists = {0: True}
+        self._exists = {0: True}  # by lease ID; 0 is no lease
 
     async def check(self, change: Difference) -> Planned:
         lease = change.after.lease if change.after else 0
@@ -215,6 +215,7 @@ class Writer:
 
 
 async def _can_nest(client: Client) -> bool:
+    """Return whether every member supports a transaction within a transaction."""
     try:
         (await fetch_cluster_status(client)).require_version("nesting", Version(3, 3))
     except RefusedError:

@@ -205,7 +205,7 @@ class Browser:
 
     async def _pager(self, get: Get, keys: Range, turn: Turn) -> Pager:
         async with self._survey_lock:  # a scan and its count begin together
-            if not self._shape.locate(keys[0])[0]:
+            if not self._shape.locate(keys[0])[0]:  # its density is not known yet
                 await self._survey(keys)
         return Pager(get, keys, self._shape, turn)
 

@@ -84,8 +84,7 @@ async def find_busiest(client: Client, prefix: bytes, seconds: float) -> Busiest
 
 
 async def _watch_writes(client: Client, prefix: bytes, seconds: float) -> Busiest:
-    """Count writes with a watch."""
-    counts: defaultdict[bytes, list[int]] = defaultdict(lambda: [0, 0])
+    counts: defaultdict[bytes, list[int]] = defaultdict(lambda: [0, 0])  # writes, bytes
     async with client.watch(*prefix_range(prefix)) as watcher:
         await watcher.wait_created()
         try:
@@ -104,7 +103,7 @@ async def _watch_writes(client: Client, prefix: bytes, seconds: float) -> Busies
         )
         for key in keys
     ]
-    return Busiest(_merge_counts([keys]), _merge_counts([prefixes]), (), writes_only=True)
+    return Busiest(_merge_counts([keys]), _merge_counts([prefixes]), clients=(), writes_only=True)
 
 
 def _merge_counts(results: Iterable[Sequence[Busy]]) -> tuple[RequestCounts, ...]:

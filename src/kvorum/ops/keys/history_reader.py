@@ -153,7 +153,7 @@ class History:
         elif not until:  # the cluster may lack any key of another history
             async for kv in self.read(keys, at):
                 yield kv.key, at + 1
-        older: list[KeyAt | Gap] = [Gap(0, at)] if at > max(since, FIRST_REVISION) else []
+        older: list[KeyAt | Gap] = [Gap(low=0, high=at)] if at > max(since, FIRST_REVISION) else []
         if self.archive:
             older = await in_thread(_find_deletions, self.archive, keys, since, at)
         for one in older:
@@ -188,7 +188,7 @@ class History:
                         yield kv
         while at > FIRST_REVISION:
             if self.archive is None:
-                yield Gap(0, at)
+                yield Gap(low=0, high=at)
                 return
             found = await in_thread(_find_version, self.archive, key, since, at, is_absent)
             if found is None:
@@ -244,4 +244,4 @@ def _find_version(
             return change
         elif archive.values_at([(key, change.low)]):
             return KeyValue(key=key, mod_revision=change.high)
-    return Gap(0, min(since, at)) if since > FIRST_REVISION else None
+    return Gap(low=0, high=min(since, at)) if since > FIRST_REVISION else None

@@ -48,7 +48,7 @@ class HistoryScan:
     async def _read_keys(
         self, browser: Browser, revision: int, count: Callable[[bytes, int], None], throttled: bool
     ) -> None:
-        if revision not in self._starts:
+        if revision not in self._starts:  # an earlier call has finished it
             return
         remaining = intersect(self._ranges, from_key_range(self._starts[revision]))
         async with aclosing(browser.scan(remaining, revision=revision, throttled=throttled)) as kvs:

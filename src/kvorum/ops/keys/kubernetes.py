@@ -105,7 +105,7 @@ def object_prefix(key: bytes, depth: int) -> bytes:
 
 def split_key(key: bytes) -> tuple[bytes, bytes, bytes]:
     """Return an object's resource, namespace and name."""
-    resource, *names = object_prefix(key, 0).split(b"/", 2)
+    resource, *names = object_prefix(key, depth=0).split(b"/", 2)
     return resource, b"".join(names[:-1]), b"".join(names[-1:])
 
 
@@ -181,6 +181,7 @@ def decode(kv: KeyValue) -> dict[str, Any]:
 
 
 def _parse(value: bytes) -> dict[str, Any] | None:
+    """Decode Kubernetes' protobuf, which begins with `MAGIC`, or JSON. None if it is no mapping."""
     try:
         document = decode_object(value) if value.startswith(MAGIC) else read_json(value)
     except ValueError, RecursionError:
@@ -191,7 +192,6 @@ def _parse(value: bytes) -> dict[str, Any] | None:
 
 
 def _is_too_deep(value: Any, depth: int) -> bool:
-    """Return whether a value is nested deeper than the recursive functions here can handle."""
     if not isinstance(value, dict | list):
         return False
     children = value.values() if isinstance(value, dict) else value
@@ -359,7 +359,7 @@ def _drop(mapping: Any, *names: str) -> None:
 
 def flatten(document: Any) -> dict[str, Any]:
     """Return every leaf by its path, such as `metadata.labels.app` or `spec.ports[0].port`."""
-    return as_dict(_leaves(document, ""))
+    return as_dict(_leaves(document, path=""))
 
 
 def _leaves(document: Any, path: str) -> Iterator[tuple[str, Any]]:

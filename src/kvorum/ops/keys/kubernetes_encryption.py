@@ -37,7 +37,7 @@ def _header_of(value: bytes) -> bytes:
     key_id = b""
     if fields[2:4] == [b"kms", b"v2"]:  # its name is the plugin's, which no rotation changes
         with suppress(DecodeError, TypeError):
-            key_id += last_fields(data).get(2, b"")
+            key_id += last_fields(data).get(2, b"")  # the protobuf field EncryptedObject.keyID
     return b":".join([*fields, key_id])
 
 
@@ -47,7 +47,7 @@ async def require_witnesses(
     """Raise RefusedError for a value without a witness. None of them had ended at `point`."""
     groups: dict[tuple[bytes, bytes], list[KeyValue]] = defaultdict(list)
     for kv in values:
-        if path := object_prefix(kv.key, 0):
+        if path := object_prefix(kv.key, depth=0):
             groups[kv.key.removesuffix(path.partition(b"/")[2]), _header_of(kv.value)].append(kv)
     for (resource, header), kvs in groups.items():
         if not (key := await _find_unwitnessed(history, resource, header, kvs, point)):

@@ -56,7 +56,7 @@ class _Object(NamedTuple):
 class _Rank(NamedTuple):
     stage: int
     family: tuple[int, int, bytes]
-    """The sort key of its topmost owner, with which it shares a transaction if it can."""
+    """(priority, creation, key) of its topmost owner, whose transaction it shares if it can."""
     level: int
     """Its depth below that owner."""
 
@@ -83,7 +83,7 @@ def stages_of(changes: Sequence[Difference]) -> list[list[list[Difference]]]:
     objects = _returning(changes)
     owners = _find_owners(objects)
     # What cannot be decoded may have any owner, so it follows all that are known to have one.
-    ranks = _rank(objects, owners, 0)
+    ranks = _rank(objects, owners, opaque_stage=0)
     last = max((ranks[key].stage + 1 for key, one in objects.items() if one.owners), default=0)
     ranks = _rank(objects, owners, last)
     # The collector takes a custom resource for deleted as long as the API server does not serve it.
@@ -91,7 +91,7 @@ def stages_of(changes: Sequence[Difference]) -> list[list[list[Difference]]]:
         ranks |= {key: ranks[key]._replace(stage=-1) for key in objects if DEFINITIONS in key}
 
     def order(change: Difference) -> tuple[_Rank, int]:
-        rank = ranks.get(change.key, _Rank(0, (0, 0, change.key), 0))
+        rank = ranks.get(change.key, _Rank(stage=0, family=(0, 0, change.key), level=0))
         return rank, -change.after.mod_revision if change.after else 0  # the current ReplicaSet
 
     stages: dict[int, list[list[Difference]]] = defaultdict(list)
@@ -128,14 +128,14 @@ def _own_rank(key: bytes, one: _Object, opaque_stage: int) -> _Rank:
     """Rank an object without a restored owner. One that cannot be decoded gets `opaque_stage`."""
     resource, _, name = split_key(key)
     if may_be_parent(key):
-        return _Rank(0, (0, 0, key), 0)
+        return _Rank(stage=0, family=(0, 0, key), level=0)
     if (resource, name) == (b"serviceaccounts", b"default"):
-        return _Rank(0, (0, 0, parent_keys(key)[0]), 1)
+        return _Rank(stage=0, family=(0, 0, parent_keys(key)[0]), level=1)  # after its namespace
     if one.uid:
-        return _Rank(0, (1 if resource in _NEEDED else 2, 0, key), 0)
+        return _Rank(stage=0, family=(1 if resource in _NEEDED else 2, 0, key), level=0)
     # An owner is nearly always older than its dependents. A StatefulSet's claims are the exception.
     priority = 1 if resource == b"persistentvolumeclaims" else 3
-    return _Rank(opaque_stage + one.is_replaceable, (priority, one.created, key), 0)
+    return _Rank(opaque_stage + one.is_replaceable, (priority, one.created, key), level=0)
 
 
 def _rank(

@@ -121,7 +121,7 @@ class _Restore:
                 raise RefusedError(f"{needs}, which is being deleted", instead)
             return
         if last := await self._last_value(parent):
-            self._changes[parent] = Difference(parent, None, last)
+            self._changes[parent] = Difference(parent, before=None, after=last)
             rest = "for any other contents, undelete this key"
             self._note(parent, f"it is restored too, because {quote(child)} needs it; {rest}")
             await self.choose_live_values([last])
@@ -139,7 +139,7 @@ class _Restore:
         until = self._history.named_revision if self._history.is_foreign else self._revision
         async with aclosing(self._history.versions(key, until)) as versions:
             async for version in versions:
-                if isinstance(version, KeyValue) and version.version:
+                if isinstance(version, KeyValue) and version.version:  # a deletion has version 0
                     return version
         return None
 

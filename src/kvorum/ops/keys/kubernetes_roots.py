@@ -26,7 +26,7 @@ async def learn_roots(client: Client, keys: Iterable[bytes]) -> None:
 
 
 async def learn_roots_of(client: Client, kv: KeyValue) -> None:
-    """Look above a key from a range, if its value may be an object outside the known prefixes."""
+    """Learn the prefix of what may be an object: protobuf (`MAGIC`), encrypted, CBOR or JSON."""
     if (
         kv.value.startswith((MAGIC, ENCRYPTED, CBOR))
         or b'"apiVersion"' in kv.value

@@ -24,7 +24,7 @@ from kvorum.ops.formats.exact_json import read_json, write_json
 from kvorum.proto.wire import to_signed
 
 PATH: Final = Path(__file__).with_suffix(".json")
-MAGIC: Final = b"k8s\0"
+MAGIC: Final = b"k8s\0"  # begins every value in protobuf
 UNKNOWN: Final = "fields"
 """Holds, by number, the fields of a message that the schema lacks."""
 DEPTH_MAX: Final = 50
@@ -122,13 +122,14 @@ def _time(fields: dict[int, Any], precision: str) -> str:
 
 
 def _int_or_string(fields: dict[int, Any]) -> Any:
+    """Decode an IntOrString. Field 1 is nonzero for a string, 2 is the int, 3 the string."""
     return (
         _value("string", fields.get(3, b"")) if fields.get(1) else _value("int", fields.get(2, 0))
     )
 
 
 def _embedded(fields: dict[int, Any]) -> Any:
-    raw = _value("bytes", fields.get(1, b""))
+    raw = _value("bytes", fields.get(1, b""))  # a whole object, in protobuf or in JSON
     return decode_object(raw) if raw.startswith(MAGIC) else read_json(raw or b"null")
 
 

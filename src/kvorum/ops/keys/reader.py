@@ -256,10 +256,10 @@ async def compare_reads(
     while left is not None or right is not None:
         if right is None or (left is not None and left.key < right.key):
             assert left is not None
-            yield Difference(left.key, left, None)
+            yield Difference(left.key, before=left, after=None)
             left = await anext(old, None)
         elif left is None or right.key < left.key:
-            yield Difference(right.key, None, right)
+            yield Difference(right.key, before=None, after=right)
             right = await anext(new, None)
         else:
             if (left.value, left.lease) != (right.value, right.lease):

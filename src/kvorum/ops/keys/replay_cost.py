@@ -43,6 +43,5 @@ async def is_replay_costly(client: Client, keys: Range, since: int = 0) -> bool:
 async def warn_of_replay(
     client: Client, keys: Range, report: ProgressCallback | None, since: int = 0
 ) -> None:
-    """Warn before a costly replay of the history."""
     if report and await is_replay_costly(client, keys, since):
         report(f"warning: this reads the history, which may be long; {COST}")

@@ -278,7 +278,6 @@ async def compacted_error(client: Client, keys: Range, what: str) -> RefusedErro
 
 
 def count_changes(changes_made: Sequence[Difference]) -> dict[str, int]:
-    """Return how many keys are created, deleted and changed."""
     return {
         "created": sum(change.before is None for change in changes_made),
         "deleted": sum(change.after is None for change in changes_made),

@@ -165,7 +165,7 @@ def open_journal(
         if os.access(own := state_dir("journals"), os.W_OK):
             directory = own
     if directory is None:
-        return Journal(None)
+        return Journal(path=None)
     path = directory / f"{_PREFIX}{cluster_id:x}{kind and f'-{kind}'}.json"
     journal, others = _read(path), []
     for other_path in sorted({*directory.glob(f"{_PREFIX}*.json")} - {path}):
@@ -222,7 +222,7 @@ def _entry(document: dict[str, Any]) -> RestartEntry:
     return RestartEntry(**fields, old=_target(document["old"]), new=_target(document["new"]))
 
 
-def _plain(value: bytes | frozenset[int]) -> object:
+def _plain(value: bytes | frozenset[int]) -> object:  # for the types that JSON lacks
     return value.hex() if isinstance(value, bytes) else sorted(value)
 
 

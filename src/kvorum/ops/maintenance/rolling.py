@@ -128,7 +128,7 @@ class RollingOperation:
         assert before is not None
         verdict = Verdict.unknown("the members' data differs, or cannot be read")
         if now is not None:
-            if is_recovered(before, now) and not journal.loss:
+            if is_recovered(before, now) and not journal.loss:  # by `kvorum recover-quorum`
                 return  # the recovery has verified the survivor, and accepted what that lacked
             losses = find_regressions(before, now, journal.seen_revision)
             # A step that has split the cluster is not undone by the keys of one part.

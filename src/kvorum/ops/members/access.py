@@ -196,14 +196,15 @@ def _find_guard(port: Port, member: MemberView, urls: Sequence[str]) -> str:
     results = [admits_anonymous(url) for url in urls if url.startswith("https://")]
     if any(results):
         return ""
-    if False in results:
+    if False in results:  # None stands for a URL that is unreachable
         return f"{member.label} requires a {port.name} certificate"
     return f"{member.label} may require a {port.name} certificate (that port is unreachable)"
 
 
 def _has_member_host(member: MemberView) -> bool:
+    """Return whether its peer certificate has the DNS name that marks members. No CN counts."""
     url = member.peer_urls[0]
-    cert = presented_certificate(url, None, verify=False) if url.startswith("https://") else ""
+    cert = presented_certificate(url, tls=None, verify=False) if url.startswith("https://") else ""
     return isinstance(cert, Cert) and PeerIdentity("", cert.dns_names).matches_host(MEMBER_HOST)
 
 

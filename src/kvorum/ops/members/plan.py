@@ -224,7 +224,6 @@ def plan_scale(
 
 
 def _remaining_steps(view: ClusterView, new: NewMember) -> list[Step]:
-    """Return the remaining steps until a new member votes."""
     joined = next(filter(new.matches, view.members), None)
     if joined is None:
         return _all_steps(new)
@@ -265,6 +264,7 @@ def _check_unique(members: Sequence[MemberView], new: Sequence[NewMember]) -> No
 
 
 def _check_quorum(view: ClusterView) -> None:
+    """Raise RefusedError unless a quorum is healthy, and every member can be judged from here."""
     view.require_one_cluster()
     if names := ", ".join(member.label for member in view.out_of_reach):
         raise RefusedError(

@@ -32,7 +32,7 @@ def require_unencrypted(catalogs: Sequence[Catalog], cluster_id: str) -> None:
 
 
 def _last_snapshot(catalog: Catalog, cluster_id: str) -> tuple[str, str]:
-    """Return its directory and file. One without a usable manifest may be of any cluster."""
+    """Return its directory and file, or "". One without a usable manifest may be any cluster's."""
     found = [(one.directory, one.file) for one in catalog.backups if one.cluster_id == cluster_id]
     for entry in catalog.unusable:
         files = catalog.files[entry.directory]

@@ -106,9 +106,9 @@ def _has_member_at(client_urls: Sequence[str], loopback_url: str) -> bool:
 def _is_own_host(host: str) -> bool:
     with suppress(OSError):
         for address in look_up_host(host).result():
-            family, target = socket_address(address, 0)
+            family, target = socket_address(address, port=0)
             with suppress(OSError), socket.socket(family, socket.SOCK_DGRAM) as probe:
-                probe.bind(target)
+                probe.bind(target)  # only an address of this machine can be bound
                 return True
     return False
 
@@ -179,7 +179,7 @@ async def _group_endpoints(client: Client) -> list[list[_Endpoint]]:
 async def _read(client: Client, url: str) -> _Endpoint | None:
     async with client.at(url) as member:  # a token of one cluster is not valid in another
         _, status = await fetch_status(member, url)
-        if isinstance(status, str):
+        if isinstance(status, str):  # the reason why it does not respond
             return None
         with suppress(WireError):
             return _Endpoint(url, status, await list_members(member, url))

@@ -142,7 +142,7 @@ def remove_expired(
             # The last backup may be all that the lineage keeps, so raise first if it is damaged.
             if lineage.last.directory != newest.directory:
                 for name, sha256 in lineage.last.checksums.items():
-                    download(store, name, sha256, None)
+                    download(store, name, sha256, target=None)
             expired += [backup.directory for backup in removable]
             # Markers do not pile up: each goes with its directory, once a later one replaces it.
             revision, number = max(backup.order for backup in removable)

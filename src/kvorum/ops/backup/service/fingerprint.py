@@ -43,4 +43,4 @@ async def read_fingerprint(client: Client, has_status: bool) -> Fingerprint:
             if status_of(error) != Code.UNIMPLEMENTED:  # as after a downgrade
                 raise
     users, roles = await client.auth.user_list(), await client.auth.role_list()
-    return Fingerprint(False, (list(users.users), list(roles.roles)), voters)
+    return Fingerprint(has_status=False, auth=(list(users.users), list(roles.roles)), voters=voters)

@@ -43,7 +43,7 @@ class ChainMirror:
                     download(store, name, sha256, target)
                 part.rename(path)
             elif version != known or monotonic_s() - checked_s >= REREAD_S:
-                download(store, name, sha256, None)
+                download(store, name, sha256, target=None)
             else:
                 continue
             self._checked[store, name] = monotonic_s(), version

@@ -307,7 +307,7 @@ class Service:
     async def _with_timeout(
         self, work: Awaitable[object], failure: str, seconds: float | None = None
     ) -> bool:
-        """Run a shutdown step with a timeout. Return whether it finished."""
+        """Return whether a shutdown step finished. A timeout records `failure`, unless it is ""."""
         try:
             async with asyncio.timeout(seconds or END_S_MAX):
                 await work

@@ -20,6 +20,7 @@ BLOCKS_IN_FLIGHT: Final = 4
 
 
 async def list_level(service: Any, container: str, prefix: str) -> list[tuple[str, int | None]]:
+    """Return the name and size in bytes of each blob or prefix directly under `prefix`."""
     async with service.get_container_client(container) as client:
         entries = client.walk_blobs(name_starts_with=prefix or None)
         return [(entry.name, entry.get("size")) async for entry in entries]  # a prefix has none

@@ -156,7 +156,6 @@ class DirectoryStore:
         self.directory = directory
 
     def check_present(self) -> None:
-        """Raise StoreError if the directory is missing."""
         if not is_directory(self.directory):
             raise StoreError(f"the store {self.url}: the directory is missing or not mounted")
 
@@ -245,6 +244,7 @@ def _size_of(path: str) -> int | None:
 
 
 def _is_locked(path: Path) -> bool | None:
+    """Return whether the writer of a temporary file still holds its lock; None if unknown."""
     try:
         with path.open("rb") as file:
             fcntl.flock(file, fcntl.LOCK_SH | fcntl.LOCK_NB)
