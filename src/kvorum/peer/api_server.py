@@ -90,7 +90,7 @@ class PeerApiService:
         if path == "/kvorum/database":  # Kvorum only
             return self._with_body(request, exchange, "POST", self._database)
         if path.startswith(PROMOTE_PATH):
-            word = path.removeprefix(PROMOTE_PATH)
+            word = path.removeprefix(PROMOTE_PATH)  # the member ID, in decimal
             token = request.header(b"authorization").encode("latin-1") or None
             return self._with_body(request, exchange, "POST", lambda _: self._promote(word, token))
         return None

@@ -48,7 +48,7 @@ OPEN_S_MAX: Final = 300.0
 """For the sender's commit, and its first pass over the database."""
 TRANSFER_S_MAX: Final = 3600.0
 _TOKEN: Final = "X-Kvorum-Token"
-_DONE: Final = HttpResponse(204, b"", "")
+_DONE: Final = HttpResponse(204, body=b"", content_type="")
 
 
 async def _call(
@@ -166,7 +166,7 @@ class CopySender:
         self._sending = asyncio.Lock()
         self._asking: list[int] = []
 
-    def open_state(self, _: HttpRequest, exchange: Exchange) -> Receiver:
+    def open_state(self, _request: HttpRequest, exchange: Exchange) -> Receiver:
         body = json.dumps(asdict(self._handler.repair_state())).encode()
         return FixedReceiver(HttpResponse(200, body, JSON), exchange)
 

@@ -51,11 +51,7 @@ class IncomingFile:
             self._thread.submit(self._write)
 
     async def flush(self) -> None:
-        """Wait until all is written. Whoever keeps the file fsyncs it.
-
-        Raises:
-            OSError: a write failed.
-        """
+        """Wait until all is written, or raise OSError. Whoever keeps the file fsyncs it."""
         await get_running_loop().run_in_executor(self._thread, self._raise_error)
 
     def discard(self) -> None:

@@ -160,11 +160,7 @@ class PeerConnection:
         return PeerResponse(head.status, head.headers, b"".join(parts))
 
     async def open(self, path: str, headers: HeaderList = ()) -> PeerResponse:
-        """Open a stream and return its response header. Read the body with `follow`.
-
-        Raises:
-            PeerHttpError
-        """
+        """Open a stream and return its header; `follow` reads the body. Raises PeerHttpError."""
         try:
             await self._send("GET", path, headers, b"")
             head = await self._head()
@@ -271,6 +267,7 @@ class PeerConnection:
                 await writer.drain()
 
     async def _connected(self, unacknowledged_s: float = 0) -> asyncio.StreamWriter:
+        """Dial if needed. `unacknowledged_s` is TCP_USER_TIMEOUT; 0 is the system's default."""
         if self.is_usable:
             assert self._writer is not None
             return self._writer

@@ -199,5 +199,5 @@ class Peer(Remote):
             )
 
 
-def _ignore(_: object = None) -> None:
+def _ignore(_result: object = None) -> None:
     """Do nothing."""

@@ -21,11 +21,7 @@ A proxy may respond 403 too, as do newer stock members to a message for their UR
 
 
 def check_response(response: PeerResponse, removed: Callable[[], None]) -> None:
-    """Check that the peer accepted a POST.
-
-    Raises:
-        PeerHttpError: it did not.
-    """
+    """Raise PeerHttpError for a rejected POST. Call `removed` if this member was removed."""
     if response.status == 204:
         return
     if response.status == 403 and REMOVED in response.text:

@@ -23,7 +23,7 @@ INTERVAL_S: Final = 4.0
 CLOCK_DIFFERENCE_S_MAX: Final = 1.0
 SAMPLE_WEIGHT: Final = 1 / 8
 """A probe's share in the smoothed round trip. Raw samples would let one late probe raise alerts."""
-_PROBE: Final = PeerRequest("GET", PROBING_PATH, (), b"")
+_PROBE: Final = PeerRequest("GET", PROBING_PATH, headers=(), body=b"")
 
 
 class Prober:
@@ -65,6 +65,7 @@ class Prober:
             )
 
     def _note(self, took_s: float, ahead_s: float) -> None:
+        """Record a successful probe. `ahead_s` is how far the peer's clock is ahead of ours."""
         self.is_healthy = True
         self._smoothed_s += SAMPLE_WEIGHT * (took_s - self._smoothed_s)
         self.round_trips_s.observe(self._smoothed_s)
@@ -79,11 +80,7 @@ class Prober:
 
 
 def _time_of(response: PeerResponse) -> float:
-    """Return the peer's Unix time in a probe response.
-
-    Raises:
-        ValueError: the response has none.
-    """
+    """Return the peer's Unix time in a probe response. Raises ValueError if it has none."""
     if response.status != 200:
         raise ValueError(f"unexpected http status {response.status}")
     payload = json.loads(response.body)

@@ -38,11 +38,7 @@ def encode_numbers(numbers: Sequence[int]) -> bytes:
 
 
 def decode_numbers(body: bytes) -> tuple[int, ...]:
-    """Decode the lease IDs or the TTLs of a batch.
-
-    Raises:
-        DecodeError
-    """
+    """Decode the lease IDs or the TTLs of a batch. Raises DecodeError."""
     count, rest = divmod(len(body), _NUMBER_BYTES)
     if rest or count > BATCH_LEASES_MAX:
         raise DecodeError(f"a batch of renewals cannot have {len(body)} bytes")

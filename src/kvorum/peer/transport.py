@@ -67,6 +67,7 @@ class PeerTransport:
         )
 
     def add_remote(self, member_id: int, urls: Sequence[str]) -> None:
+        """Make a sender that is not yet a known member reachable, so that it gets responses."""
         known = member_id in self._peers or member_id in self._remotes
         if member_id == self.options.member_id or known or not self._is_open:
             return

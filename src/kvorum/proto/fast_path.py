@@ -50,13 +50,13 @@ def parse_fast_put(raw: bytes) -> FastPut | None:
 def parse_fast_get(raw: bytes) -> FastGet | None:
     """Parse a range of one key, optionally `serializable`, or return None."""
     size = len(raw)
-    if 2 < size < 0x82 and raw[0] == 0x0A:
+    if 2 < size < 0x82 and raw[0] == 0x0A:  # the key's tag, and a length of one byte
         if raw[1] == size - 2:
-            return FastGet(raw[2:], False)
+            return FastGet(raw[2:], False)  # linearizable
         if 0 < raw[1] == size - 4 and raw.endswith(_SERIALIZABLE):
-            return FastGet(raw[2:-2], True)
+            return FastGet(raw[2:-2], True)  # serializable
     elif size > 0x82 and raw[0] == 0x0A and raw[1:3] == varint(size - 3):
-        return FastGet(raw[3:], False)
+        return FastGet(raw[3:], False)  # linearizable
     return None
 
 

@@ -492,7 +492,7 @@ def _head(kind: int, to: int, from_: int, term: int) -> bytes:
 
 
 @lru_cache(maxsize=256)
-def _head_values(head: bytes) -> tuple[int, ...]:
+def _head_values(head: bytes) -> tuple[int, ...]:  # the numbers from `type` to `log_term`
     return tuple([_int(value) for _, value in _fields(head)])
 
 
@@ -521,6 +521,7 @@ def _quick_message(data: bytes, cache: EntryCache | None) -> Message | None:
     if cache is not None:
         cache.encoded, cache.entries = data[first:offset], entries.copy()
     commit = read_varint(data, offset + 1)[0]
+    # No snapshot, no rejection and no hint; then the context.
     return Message(kind, to, from_, term, log_term, index, entries, commit, None, False, 0, tail[1])
 
 
@@ -548,6 +549,7 @@ _MESSAGE_SCALARS = {
 
 
 def _fields(data: bytes) -> list[tuple[int, int | bytes]]:
+    """Return the number and the value of each protobuf field in `data`."""
     fields = []
     offset, end = 0, len(data)
     while offset < end:

@@ -52,7 +52,7 @@ def parse(kind: Any, data: bytes) -> Any:
 def read(kind: Any, data: bytes) -> Any:
     """Parse `data` as stock does, dropping unknown fields."""
     message = kind()
-    _read(kind.DESCRIPTOR, data, message, repeat(None))
+    _read(kind.DESCRIPTOR, data, message, fuel=repeat(None))
     return message
 
 
@@ -63,7 +63,7 @@ def fault(kind: Any, data: bytes) -> str | None:
     affects at most an error text: the Raft entry gets what the library parsed.
     """
     try:
-        _read(kind.DESCRIPTOR, data, None, repeat(None, CHECKED_FIELDS_MAX))
+        _read(kind.DESCRIPTOR, data, into=None, fuel=repeat(None, CHECKED_FIELDS_MAX))
     except StopIteration:
         return None
     except DecodeError as found:
@@ -152,7 +152,7 @@ def merge_in_steps(into: Any, data: bytes, step_bytes: int = STEP_BYTES) -> Iter
                 if group_tags > 2 * GROUPS_MAX:
                     raise ProtobufDecodeError("proto: too many unknown groups")
                 continue
-            offset = _skip(tag & 7, data, after_tag, end, repeat(None))
+            offset = _skip(tag & 7, data, after_tag, end, fuel=repeat(None))
         except DecodeError:
             offset = end  # the library fails at this field too
             continue
@@ -225,7 +225,7 @@ def _read(message: Descriptor, data: bytes, into: Any, fuel: Iterator[None]) -> 
 
 
 def _part(message: Any, field: FieldDescriptor) -> Any:
-    """Return the submessage to parse a field into."""
+    """Return the submessage to parse a field into; None if the caller only validates."""
     if message is None:
         return None
     if field.is_repeated:
@@ -238,7 +238,7 @@ def _part(message: Any, field: FieldDescriptor) -> Any:
 
 
 def _set(message: Any, field: FieldDescriptor, value: int | bytes) -> None:
-    if message is None:
+    if message is None:  # the caller only validates
         return
     meant = _number(field, value) if isinstance(value, int) else _text(field, value)
     if field.is_repeated:

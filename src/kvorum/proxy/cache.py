@@ -114,7 +114,7 @@ class RangeCache:
         start, end = interval(key, range_end)
         self._in_flight -= {read for read in self._in_flight if read.overlaps(start, end)}
         nearby: list[bytes] = []
-        self._requests_by_range.stab(*_places(start, end), nearby)
+        self._requests_by_range.stab(*_places(start, end), nearby)  # appends those in that span
         for request in nearby:
             if self._entries[request].read.overlaps(start, end):
                 self._remove(request)

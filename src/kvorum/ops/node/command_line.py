@@ -11,8 +11,8 @@ def flags_of(args: Sequence[str]) -> dict[str, str]:
     for word, following in zip(args, [*args[1:], ""], strict=False):
         if word.startswith("-"):
             name, has_value, value = word.lstrip("-").partition("=")
-            is_flag = following.startswith("-") and not following[1:].isdigit()
-            flags[name] = value if has_value or is_flag else following
+            next_is_flag = following.startswith("-") and not following[1:].isdigit()
+            flags[name] = value if has_value or next_is_flag else following
     return flags
 
 

@@ -188,7 +188,7 @@ def _wait_until_replaced(
 
 
 def _find_obstacle(certs: Mapping[str, Cert | str], revoked: Collection[int]) -> str:
-    """`certs` has each Pod's certificate, or why that is unknown."""
+    """Return why to wait, or "". `certs` has each Pod's certificate, or why that is unknown."""
     serials = {pod: cert.serial for pod, cert in certs.items() if isinstance(cert, Cert)}
     if using := [pod for pod, serial in serials.items() if serial in revoked]:
         return f"it is still used by {', '.join(using)}"

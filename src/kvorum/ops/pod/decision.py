@@ -57,7 +57,7 @@ def decide(facts: Facts) -> Action:
         return Action.ADOPT
     if data is None:
         return _decide_without_data(facts)
-    if record and record.cluster_id not in {0, data.cluster_id}:
+    if record and record.cluster_id not in {0, data.cluster_id}:  # 0: none is recorded
         is_replaced = data.cluster_id in record.replaced
         return Action.SET_ASIDE if is_replaced else Action.HALT_OTHER_CLUSTER
     if _is_old_copy(facts, data):
@@ -130,7 +130,7 @@ def _is_of_other_pod(ordinal: int, data: Ids, members: Members) -> bool:
         return own.ordinal != ordinal
     # A learner hears of the others before it hears of itself.
     others = [member for key, member in members.items() if key != data.member_id]
-    return bool(others) and all(member.ordinal < 0 for member in others)
+    return bool(others) and all(member.ordinal < 0 for member in others)  # not of this release
 
 
 def _is_old_copy(facts: Facts, data: Ids) -> bool:

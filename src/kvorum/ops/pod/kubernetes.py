@@ -24,7 +24,7 @@ def namespace() -> str:
 
 def read(path: str, group: str = _CORE) -> dict[str, Any]:
     """Return an object, or {} if it is missing. Raises OperationError."""
-    return _request("GET", group, path, "json", None)
+    return _request("GET", group, path, form="json", body=None)
 
 
 def write(
@@ -51,6 +51,7 @@ def write(
 
 
 def _request(method: str, group: str, path: str, form: str, body: str | None) -> dict[str, Any]:
+    """Return the JSON response. `form` is the body's media type, after `application/`."""
     host = os.environ.get("KUBERNETES_SERVICE_HOST", "")
     port = os.environ.get("KUBERNETES_SERVICE_PORT", "")
     url = f"https://[{host}]:{port}" if ":" in host else f"https://{host}:{port}"

@@ -24,6 +24,7 @@ class Observer:
         self._log = log
 
     async def look(self, *, is_running: bool) -> tuple[Facts, Quorum | None]:
+        """Return the facts, and a connection to a voter that has a quorum, if one was found."""
         pod = self._pod
         facts = Facts(
             ordinal=pod.ordinal,

@@ -141,6 +141,7 @@ class QuorumFinder:
     async def _list_members(
         self, client: Client, url: str, cluster_id: int, answer_s: float
     ) -> Quorum | None:
+        """Return None if the Pod at `url` is no member of this cluster and release."""
         listed = await client.transport.unary(
             MEMBER_LIST,
             MemberListRequest(linearizable=True),

@@ -96,7 +96,7 @@ class Release(NamedTuple):
             "has-peers": str(int(record.has_peers)),  # a Pod of 0.10.0 would trust a stale 1
         }
         withdrawn = [_REQUEST] if record.recover_from is None else []
-        version = record.version.rpartition("/")[2]
+        version = record.version.rpartition("/")[2]  # without the UID
         kubernetes.write("ConfigMap", self.record_name, version, data, withdrawn)
 
 

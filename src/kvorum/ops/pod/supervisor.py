@@ -146,12 +146,12 @@ class Supervisor:
         """Raise if a voter has a dead URL, which a new learner would keep even once corrected."""
         for member in quorum.members.values():
             is_stale = self._pod.release.peer_url.format(member.ordinal) not in member.peer_urls
-            if is_stale and member.ordinal >= 0 and not member.is_learner:
+            if is_stale and member.ordinal >= 0 and not member.is_learner:  # a Pod of this release
                 await self._check_resolves(member.ordinal, member.peer_urls[0])
 
     async def _check_resolves(self, ordinal: int, url: str) -> None:
         try:
-            await asyncio.to_thread(resolve, urlsplit(url).hostname or "", 0)
+            await asyncio.to_thread(resolve, urlsplit(url).hostname or "", port=0)
         except OSError:
             raise OperationError(
                 f"the peer URL {url} does not resolve. If its domain is wrong, the Pod "

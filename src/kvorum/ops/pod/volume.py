@@ -47,7 +47,7 @@ def database_of(data_dir: Path) -> Path:
 def create(data_dir: Path, ids: Ids, cluster: Bootstrap | None = None) -> None:
     """Create the data directory of a joining member, or of the first member of `cluster`."""
     metadata = Metadata(NodeID=ids.member_id, ClusterID=ids.cluster_id).SerializeToString()
-    with Staging(data_dir, None) as staging:
+    with Staging(data_dir, wal_dir=None) as staging:
         staging.check()  # deletes what a killed attempt has left
         _, wal_dir = staging.make()
         with Wal.create(wal_dir, metadata) as wal:
@@ -60,7 +60,7 @@ def check_writable(scratch: Path) -> None:
     """Raise OperationError unless a data directory can be created. Deletes `scratch`."""
     shutil.rmtree(scratch, ignore_errors=True)
     try:
-        create(scratch, Ids(0, 0))
+        create(scratch, Ids(cluster_id=0, member_id=0))
         shutil.rmtree(scratch)
     except OSError as error:
         raise OperationError(

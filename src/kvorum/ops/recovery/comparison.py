@@ -109,7 +109,7 @@ def compare(
         missing = _missing_row(peer, chosen, compacted, peer_revision) or missing
     both = " and ".join(labels)
     if missing:
-        key = key_of(missing[1]).decode(errors="backslashreplace")
+        key = key_of(missing[1]).decode(errors="backslashreplace")  # a row is (revision, KeyValue)
         return Verdict.diverged(
             f"the key {key!r} differs between {both} at revision {main_of(missing[0])}"
         )

@@ -56,6 +56,7 @@ def rescue_if_damaged(
 
 
 def _find_damage(stopped: StoppedMember) -> str:
+    """Return what is damaged in the member's database, or ""."""
     if not is_bolt(stopped.database):
         return ""  # its reader names the problem
     try:
@@ -68,6 +69,7 @@ def _find_damage(stopped: StoppedMember) -> str:
 
 
 def _last_index(wal_dir: Path) -> int:
+    """Return the Raft index of the WAL's last entry; 0 if the WAL is unreadable."""
     with suppress(ConfigError, CorruptionError, OSError):  # the check of the WAL reports that
         wal_dir = find_wal_directory(wal_dir)
         return read_to_end(wal_dir, valid_snapshot_entries(wal_dir)[-1])[0].contents.last_index

@@ -106,7 +106,7 @@ class Survivor:
     @property
     def voters(self) -> set[int]:
         known = ConfState(voters=[member.id for member in self.members if not member.is_learner])
-        return members_after(known, self.log.entries, self.applied_index)[0]
+        return members_after(known, self.log.entries, self.applied_index)[0]  # without learners
 
     @property
     def commit_index(self) -> int:

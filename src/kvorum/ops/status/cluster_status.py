@@ -213,6 +213,7 @@ class ClusterView:
         return self._outage_of(member) or damage
 
     def _outage_of(self, member: MemberView) -> str:
+        """Return why a member does not follow the leader; empty if it does."""
         label = member.label
         if member in self.out_of_reach:
             return f"{label} cannot be checked from here: {member.error}"

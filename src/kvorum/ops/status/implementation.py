@@ -13,11 +13,11 @@ NAMES: Final = {KVORUM: "Kvorum", STOCK: "stock etcd"}
 async def implementation_of(client: Client, endpoint: str | None = None) -> str:
     """Return `KVORUM` or `STOCK`; empty if the member is unreachable or denies the request.
 
-    Only Kvorum has the Insight service. It rejects this request without side effects. Stock's
+    Only Kvorum has the RPC `busiest`. It rejects 0 seconds as invalid, with no effect. Stock's
     learner reports an unknown service before it would report that it is a learner.
     """
     try:
-        await client.maintenance.busiest(0, endpoint=endpoint)
+        await client.maintenance.busiest(seconds=0, endpoint=endpoint)
     except WireError as error:
         if error.message == NotSupportedForLearnerError.text:
             return KVORUM

@@ -77,6 +77,7 @@ class PrintedCommands:
         return "`".join(parts) + _NEEDS_OTHER_MEMBER * (stops_member and self.is_tunneled)
 
     def _complete(self, span: str) -> str:
+        """Add the connection flags to a quoted command that needs them. Other text stays."""
         program, _, rest = span.partition(" ")
         if program not in {"kvorum", "etcdctl", "etcdutl"} or not rest:
             return span

@@ -111,6 +111,7 @@ def _pull(
 
 
 def _check_version(member: str, new: NewImage, tagged: Version) -> PreflightFinding | None:
+    """Return a finding if `tagged`, the version in the image's tag, is not the wanted one."""
     wanted = new.version.short
     if tagged.short == wanted:
         return None

@@ -207,7 +207,7 @@ async def tell_kubeadm(
         OperationError: that has failed until the timeout.
     """
 
-    async def look() -> str | None:
+    async def look() -> str | None:  # why to try again, or None when done
         try:
             if (node := await Kubeadm.find(client, view, manifest)) is None:
                 raise OperationError(

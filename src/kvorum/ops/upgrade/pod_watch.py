@@ -95,6 +95,7 @@ class PodWatch:
         ]
 
     def _is_own(self, found: runtime.Container) -> bool:
+        """Return whether a container belongs to the watched Pod, by the Pod's name."""
         full_names = self._pod.get("full_names")  # a journal of 0.3.0 has none
         if full_names:
             return [found.pod_namespace, found.pod_name] in full_names

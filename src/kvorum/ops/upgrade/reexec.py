@@ -51,8 +51,8 @@ def _main() -> None:
                 os.close(fd)
     for pidfd in order["pidfds"]:
         with suppress(ProcessLookupError):
-            system_call(PIDFD_SEND_SIGNAL, pidfd, signal.SIGTERM, 0, 0)
-        select.select([pidfd], [], [])
+            system_call(PIDFD_SEND_SIGNAL, pidfd, signal.SIGTERM, 0, 0)  # no siginfo, no flags
+        select.select([pidfd], [], [])  # readable once the process has exited
         os.close(pidfd)
     try:
         os.execvpe(order["words"][0], order["words"], order["variables"])

@@ -28,7 +28,7 @@ from kvorum.ops.upgrade.swaps import BinarySwap, resume_swap
 from kvorum.proto.versions import Version, parse_version
 from kvorum.runtime.threads import start_call
 
-Check = Callable[[], str | None]
+Check = Callable[[], str | None]  # see `BinarySwap.check`
 
 CHECK_INTERVAL_S: Final = 0.5
 EITHER_BINARY: Final = (

@@ -72,7 +72,7 @@ def check_restart(
         yield PreflightFinding(
             label, problem, "Remove that setting" if setting.is_in_file else _RESTART_FIRST
         )
-    name = settings.get("name", Setting("default", "")).value
+    name = settings.get("name", Setting("default", source="")).value
     data_dir = settings.get("data-dir", Setting(f"{name}.etcd", "the default data directory"))
     if process is None:
         problem = "it does not run on this machine, so only its command line was checked"
@@ -101,7 +101,7 @@ def check_restart(
 def _check_paths(
     label: str, settings: Mapping[str, Setting], data_dir: Setting, process: Process
 ) -> Iterator[PreflightFinding]:
-    wal_dir = settings.get("wal-dir", Setting("", ""))
+    wal_dir = settings.get("wal-dir", Setting(value="", source=""))
     if not wal_dir.value:
         wal_dir = Setting(f"{data_dir.value}/member/wal", data_dir.source)
     for setting, suffix, ending in ((data_dir, "/member/snap", "/snap/db"), (wal_dir, "", ".wal")):

@@ -73,7 +73,7 @@ def _check_jwt_private_key(path: Path, version: Version) -> str:
     return problem
 
 
-def _check_private_key(path: Path, _: Version) -> str:
+def _check_private_key(path: Path, _version: Version) -> str:
     """Go needs the usual identifier: a curve's name, not its numbers, and RSA, not RSA-PSS."""
     block, key = read_private_key(path, any_label=True), read_key(path, any_label=True)
     public = key.public_key().public_bytes(Encoding.DER, PublicFormat.SubjectPublicKeyInfo)
@@ -102,7 +102,7 @@ def _check_jwt_public_key(path: Path, version: Version) -> str:
     )
 
 
-def _check_authorities(path: Path, _: Version) -> str:
+def _check_authorities(path: Path, _version: Version) -> str:
     for block in decode(read_file(path)):
         if not _certified_key(block.content):
             return f"has a block {block.label} that is not a certificate (remove that block)"

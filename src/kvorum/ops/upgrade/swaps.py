@@ -35,7 +35,7 @@ Record = dict[str, Any]
 class BinarySwap:
     """A prepared binary replacement and its rollback. Neither waits for the member."""
 
-    text: str
+    text: str  # what `apply` does, for the operator
     apply: Callable[[], None]
     roll_back: Callable[[], None] | None = None
     check: Callable[[], str | None] | None = None
@@ -69,7 +69,7 @@ class BinarySwap:
 
 def manual_swap() -> BinarySwap:
     """Return a restart by the operator."""
-    return BinarySwap("", lambda: None)
+    return BinarySwap(text="", apply=lambda: None)
 
 
 def command_swap(command: str, name: str, variables: Mapping[str, str]) -> BinarySwap:

@@ -194,6 +194,7 @@ class _Comparer:
     async def _compare_keys(
         self, revisions: Mapping[int, int], kind: str = "key"
     ) -> Comparison | None:
+        """Compare each member's keys at its revision. Return the mismatch, or None."""
         client, first = self.client, self.members[0]
         size = await choose_block_keys(client, first, revisions[first.id])
         digests = await self._each(lambda one: read_digest(client, one, revisions[one.id], size))

@@ -99,6 +99,7 @@ def find_leaking(view: ClusterView, probes: Mapping[int, HttpProbe]) -> list[Unp
 
 
 async def _classify(client: Client, member: MemberView, metrics: str) -> list[Unpatched]:
+    """Return an item if the member is unpatched stock, or may be; otherwise none."""
     assert member.status is not None
     if_stock = unpatched_stock(member.label, parse_version(member.status.version))
     if metrics:
