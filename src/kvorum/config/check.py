@@ -46,10 +46,10 @@ def not_supported(what: str) -> ConfigError:
 def check(config: Config) -> None:
     """Raise ConfigError for the first problem in a whole configuration."""
     check_log_settings(config)
-    _check_bind(config.listen_peer_urls, "--listen-peer-urls")
-    _check_bind(config.listen_client_urls, "--listen-client-urls")
-    _check_bind(config.listen_client_http_urls, "--listen-client-http-urls")
-    _check_bind(config.listen_metrics_urls, "--listen-metrics-urls")
+    _check_bind(config.listen_peer_urls)
+    _check_bind(config.listen_client_urls)
+    _check_bind(config.listen_client_http_urls)
+    _check_bind(config.listen_metrics_urls)
     for url in config.listen_client_http_urls:
         if url in config.listen_client_urls and not parse_url(url).is_any_port:
             raise ConfigError(
@@ -200,7 +200,7 @@ def _check_ticks(config: Config) -> None:
         )
 
 
-def _check_bind(urls: Iterable[str], flag: str) -> None:
+def _check_bind(urls: Iterable[str]) -> None:
     """Reject host names, which may resolve to several addresses or change over time."""
     for text in urls:
         url = parse_url(text)
