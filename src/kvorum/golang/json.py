@@ -80,6 +80,7 @@ def _encode_message(message: Message) -> str:
 
 @cache
 def _layouts(descriptor: Any) -> list[tuple[str, bool, str, Callable[[Any], str], str]]:
+    """Return each field's name, whether it can be set to zero explicitly, and its `_layout`."""
     fields = sorted(descriptor.fields, key=attrgetter("number"))
     return [(field.name, field.has_presence, *_layout(field)) for field in fields]
 

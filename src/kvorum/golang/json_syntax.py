@@ -166,11 +166,13 @@ class _Walk:
         return self._text[self._at - 1]
 
     def _token(self) -> str:
+        """Consume white space and the character after it, and return that character."""
         while (char := self._next()) in _SPACE:
             pass
         return char
 
     def _want(self, chars: str, where: str) -> str:
+        """Consume and return a character, which must be in `chars`. `where` ends the error."""
         char = self._next()
         if char not in chars:
             raise _bad(char, where)

@@ -75,6 +75,7 @@ class _Sorter:
             self._sink(position, start)
 
     def _sink(self, position: int, floor: int) -> None:
+        """Move a key left past the greater ones, down to `floor`: a step of insertion sort."""
         while position > floor and self.keys[position] < self.keys[position - 1]:
             self.swap(position, position - 1)
             position -= 1

@@ -127,7 +127,7 @@ class _Builder:
         for event in self._children():
             key, value = self.build(event), self.build(next(self._events))
             is_merge = key == "<<" and isinstance(event, yaml.ScalarEvent)
-            if is_merge and (event.implicit[0] or event.tag == f"{_TAG}merge"):
+            if is_merge and (event.implicit[0] or event.tag == f"{_TAG}merge"):  # [0]: unquoted
                 # Unlike in PyYAML, a merge overrides the keys above it.
                 for merged in reversed(value) if isinstance(value, list) else [value]:
                     if not isinstance(merged, dict):
@@ -175,7 +175,7 @@ def _resolve(text: str) -> Any:
     digits = text if text[0] == "." else text.replace("_", "")
     for parse in (parse_int, parse_uint):
         with suppress(GoParseError):
-            return parse(digits, 0, 64)
+            return parse(digits, 0, 64)  # base 0 takes Go's prefixes; 64 bits
     if _FLOAT.fullmatch(digits) and math.isfinite(number := float(digits)):
         return number
     return text

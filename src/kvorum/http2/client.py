@@ -63,7 +63,7 @@ class ClientConnection(Endpoint):
     """
 
     def __init__(self, wake: Callable[[], None], limits: Limits) -> None:
-        super().__init__(wake, limits, b"")
+        super().__init__(wake, limits, magic=b"")  # a server's preface is only SETTINGS
         self.is_draining = False
         self.problem = ""
         self._receivers: dict[int, ResponseReceiver] = {}
@@ -107,7 +107,7 @@ class ClientConnection(Endpoint):
         self.is_draining = self.closing = True
         self.problem = self.problem or reason
         for stream in tuple(self.streams.values()):
-            self._abort(stream, self.problem, False)
+            self._abort(stream, self.problem, was_refused=False)
         self._wake = self.flush_now = lambda: None  # they refer to the owner
 
     def _abort(self, stream: Stream, reason: str, was_refused: bool) -> None:
@@ -172,12 +172,12 @@ class ClientConnection(Endpoint):
 
     def _cancel(self, stream: Stream, code: ErrorCode) -> None:
         self.reset_stream(stream, code)
-        self._abort(stream, f"stream error: {code.name}", False)
+        self._abort(stream, f"stream error: {code.name}", was_refused=False)
 
     def _fail(self, error: Http2Error) -> None:
         self.is_draining = True
         self.problem = f"HTTP/2 protocol error: {error}"
-        self.emit(frame(GOAWAY, 0, 0, U32.pack(0) + U32.pack(error.code)))
+        self.emit(frame(GOAWAY, 0, 0, U32.pack(0) + U32.pack(error.code)))  # last stream ID: 0
 
     def _on_go_away(self, stream_id: int, payload: bytes) -> None:
         if stream_id != 0 or len(payload) < 8:
@@ -190,7 +190,7 @@ class ClientConnection(Endpoint):
         )
         for stream in tuple(self.streams.values()):
             if stream.id > last_id:  # 6.8
-                self._abort(stream, self.problem, True)
+                self._abort(stream, self.problem, was_refused=True)
 
 
 def _name_of(code: int) -> str:

@@ -125,7 +125,7 @@ class Connection(Endpoint):
         if stream_id in self.streams:  # else it has been answered already
             stream.receiver = receiver
             if flags & END_STREAM:
-                receiver.data(b"", True)
+                receiver.data(b"", True)  # the request has ended, without a body
 
     def _on_trailers(self, flags: int, stream_id: int) -> None:
         """Handle a header block on a stream ID that was already used."""
@@ -141,7 +141,7 @@ class Connection(Endpoint):
             raise Http2Error(ErrorCode.PROTOCOL_ERROR, "trailers without END_STREAM")
         stream.half_closed = True
         assert stream.receiver is not None
-        stream.receiver.data(b"", True)
+        stream.receiver.data(b"", True)  # the request has ended; its trailers are dropped
 
     def _count_settings(self) -> None:
         self._pings.note_settings()
@@ -200,7 +200,7 @@ class _WaitingRequest:
     def _begin(self) -> None:
         stream, body = self._stream, self._body
         connection, ended = stream.connection, stream.half_closed
-        stream.hold(0)
+        stream.hold(0)  # its bytes no longer count towards `Limits.held_bytes`
         stream.is_paused = False
         receiver = self._handler.open(stream, self._headers)
         if stream.id not in connection.streams:

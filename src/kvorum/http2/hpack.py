@@ -175,7 +175,7 @@ class HeaderDecoder:
         raise _bad("HPACK index out of range")
 
     def _literal(self, block: bytes, offset: int, mask: int) -> tuple[tuple[bytes, bytes], int]:
-        index, name = block[offset] & mask, b""
+        index, name = block[offset] & mask, b""  # `mask` selects the name's index; 0 is none
         if index < mask:
             offset += 1
         else:
@@ -243,6 +243,7 @@ def indexed_literal(name: bytes, value: bytes) -> bytes:
 
 
 def _length(data: bytes) -> bytes:
+    """Encode the length of a string without Huffman coding, with a 7-bit prefix (5.1, 5.2)."""
     size = len(data)
     if size < 0x7F:
         return bytes((size,))

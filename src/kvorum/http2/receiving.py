@@ -146,7 +146,7 @@ class Endpoint(Sender):
             if flags & PRIORITY_FLAG:
                 if len(payload) < 5:
                     raise Http2Error(ErrorCode.FRAME_SIZE_ERROR, "truncated priority in HEADERS")
-                payload = payload[5:]
+                payload = payload[5:]  # the priority is ignored
         if flags & END_HEADERS:
             self._on_block(flags, stream_id, payload)
             return

@@ -136,7 +136,7 @@ class Sender:
         for _ in range(RESUMED_AT_ONCE_MAX):
             if not self.waiting or self.is_congested:
                 return
-            self.waiting.popitem(last=False)[1]()
+            self.waiting.popitem(last=False)[1]()  # runs the oldest waiter's callback
         self._wake()  # the owner calls `refill` again
 
     def may_send(self, stream: Stream, size: int) -> bool:
@@ -177,7 +177,6 @@ class Sender:
         self.emit(frame(PING, 0, 0, b"kvorum\0\0"))
 
     def send_ping_ack(self) -> None:
-        """Send the delayed PING ACK, if any."""
         if self.pending_ping_ack:
             self.emit(self.pending_ping_ack)
             self.pending_ping_ack = b""
@@ -245,7 +244,7 @@ class Sender:
         self.renew_window(stream)  # withheld while the sender was paused
 
     def _send_end(self, stream: Stream, trailers: bytes) -> None:
-        if trailers:
+        if trailers:  # b"" stands for a response without any
             stream.send_headers(trailers, end=True)
         else:
             self.emit(frame(DATA, END_STREAM, stream.id, b""))

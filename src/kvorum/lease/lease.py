@@ -128,7 +128,7 @@ def decode(key: bytes, value: bytes, *, min_ttl_s: int) -> Lease:
 def _bad_row(key: bytes, reason: str) -> CorruptionError:
     return DamageError(
         "bucket lease",
-        None,
-        f"the row {key.hex()}: {reason}",
-        ADVICE,
+        offset=None,
+        reason=f"the row {key.hex()}: {reason}",
+        advice=ADVICE,
     )

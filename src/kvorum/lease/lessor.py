@@ -322,7 +322,7 @@ class Lessor:
         """
         due: list[LeaseCheckpoint] = []
         while self._resets and len(due) < limit:
-            due.append(LeaseCheckpoint(self._resets.popitem()[0], 0))
+            due.append(LeaseCheckpoint(self._resets.popitem()[0], remaining_s=0))
         now = self._clock()
         scanned = 0
         while len(due) < limit and scanned < _SCAN_MAX and self._checkpoints.is_due(now):

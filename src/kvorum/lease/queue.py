@@ -21,7 +21,7 @@ class LeaseQueue:
     __slots__ = ("_entries", "_is_current")
 
     def __init__(self, is_current: Callable[[float, int], bool]) -> None:
-        """Create an empty queue. `is_current` returns False for a stale entry."""
+        """`is_current` takes an entry's due time and lease ID, and is False if it is stale."""
         self._entries: list[tuple[float, int]] = []
         self._is_current = is_current
 

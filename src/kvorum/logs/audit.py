@@ -50,8 +50,6 @@ class AuditFile:
 
 
 class _ReportingFile(RotatedFile):
-    """Reports lost lines in the server log."""
-
     def __init__(self, path: str, rotation: Rotation, log: Logger) -> None:
         super().__init__(path, rotation)
         self._log = log

@@ -61,7 +61,7 @@ class Journal:
             self._socket.send(entry)
         except OSError:
             _, _, message = entry.partition(b"\nMESSAGE\n")
-            standard_queue("stderr").put(message[8:-1])
+            standard_queue("stderr").put(message[8:-1])  # without `frame`'s length and newline
 
     def close(self) -> None:
         self._socket.close()

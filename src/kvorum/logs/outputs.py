@@ -46,10 +46,10 @@ class Output(NamedTuple):
     """An output's queue, and what it is given for a line."""
 
     queue: LineQueue
-    frame: Callable[[bytes, Event], bytes] = lambda line, _: line
+    frame: Callable[[bytes, Event], bytes] = lambda line, _event: line
 
     def close(self) -> None:
-        if self.queue.name not in _STREAMS:
+        if self.queue.name not in _STREAMS:  # the whole process shares those queues
             self.queue.close()
 
 
@@ -227,7 +227,7 @@ def _plain(value: Any) -> Any:
 def _dumps(value: dict[str, Any]) -> str:
     plain = {key: _plain(item) for key, item in value.items()}
     text = json.dumps(plain, ensure_ascii=False, separators=(",", ":"))
-    return text.encode(errors="replace").decode()
+    return text.encode(errors="replace").decode()  # replaces lone surrogates
 
 
 def encode_json(event: Event) -> str:

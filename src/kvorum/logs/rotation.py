@@ -110,7 +110,7 @@ class RotatedFile:
 
     def __init__(self, path: str, rotation: Rotation) -> None:
         if not path:
-            raise FileNotFoundError(2, "No such file or directory")
+            raise FileNotFoundError(2, "No such file or directory")  # 2 is ENOENT
         self._path = Path(path)
         self._rotation = rotation
         self._tidying: threading.Thread | None = None
@@ -160,6 +160,7 @@ class RotatedFile:
         return f"{self._path.stem}-{stamp}{self._path.suffix}"
 
     def _tidy(self) -> None:
+        """Start deleting and compressing old files on a thread, if the settings ask for it."""
         rotation = self._rotation
         if not (rotation.age_days_max or rotation.backups_max or rotation.compress):
             return

@@ -87,7 +87,6 @@ class Compaction:
 
     @property
     def is_hashing(self) -> bool:
-        """Whether the compaction hash is still being computed."""
         return self._hashing is not None
 
     @property

@@ -73,7 +73,7 @@ class CompactionHashing:
         self._start = b""
         self._crc = int(google_crc32c.extend(0, KEY.name))
         # Count now: a later compaction makes the index drop the history needed for it.
-        self._has_keys = store.index.count_at(b"", b"", revision) > 0
+        self._has_keys = store.index.count_at(b"", b"", revision) > 0  # in the whole key space
 
     def step(self) -> CompactionHash | None:
         """Hash the next rows. Returns the hash after the last. Raises CorruptionError."""

@@ -104,7 +104,7 @@ def _reader(store: Store, target: int) -> Callable[[bytes], Any]:
     return _zero
 
 
-def _zero(_: bytes) -> int:
+def _zero(_record: bytes) -> int:
     """Return the value of an unknown compare target."""
     return 0
 

@@ -27,6 +27,7 @@ Rows = Sequence[tuple[bytes, bytes]]
 
 
 def extended(crc: int, rows: Rows) -> int:
+    """Return the CRC-32C `crc`, continued over the keys and values of `rows`."""
     return int(google_crc32c.extend(crc, b"".join(chain.from_iterable(rows))))
 
 
@@ -62,7 +63,7 @@ class HashKV:
         self.revision = revision or store.revision
         self._reloads = store.reloads
         # Count now: a later compaction makes the index drop the history needed for it.
-        self._keeps_any = store.index.count_at(b"", b"", self.revision) > 0
+        self._keeps_any = store.index.count_at(b"", b"", self.revision) > 0  # of all keys
         self._crc = int(google_crc32c.extend(0, KEY.name))
         self._open = True
         self._pin = store.pins.add(self.compact_revision)

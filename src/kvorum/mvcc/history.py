@@ -45,7 +45,7 @@ def read_range_history(
         return None, 0
     index, keys = store.index, [key]
     if end:
-        end = b"" if end == b"\0" else end
+        end = b"" if end == b"\0" else end  # "no upper bound", in the index's form
         if index.count(key, end) + index.count_dead(key, end) >= min(count_max, keys_max):
             return None, 0
         keys, _ = index.known_keys(key, end, count_max)
@@ -74,8 +74,8 @@ def event_of(row: bytes, stored: bytes) -> Event:
     main = main_of(row)
     key, create, version, _ = summary_of(stored)
     if is_tombstone(row):
-        return Event(True, key, stored + mod_field(main), main)
-    return Event(False, key, stored, main, create, version)
+        return Event(True, key, stored + mod_field(main), main)  # a delete
+    return Event(False, key, stored, main, create, version)  # a put
 
 
 def frame_of(row: bytes, main: int, stored: bytes) -> bytes:

@@ -138,13 +138,13 @@ class KeyIndex:
             else:
                 self.packed.put(key, row)
             self.live.add(key)
-            self.key_counts.add(main, key, True)
+            self.key_counts.add(main, key, birth=True)
             return main, 1
         if record[MARK_AT:CREATE_AT] == TOMBSTONE_MARK:  # `not is_alive`, inlined
             self._share_key(key)
             self.dead.remove(key)
             self.live.add(key)
-            self.key_counts.add(main, key, True)
+            self.key_counts.add(main, key, birth=True)
         return self.follow(key, record, row, main)
 
     def follow(self, key: bytes, record: bytes, row: bytes, main: int) -> tuple[int, int]:
@@ -184,7 +184,7 @@ class KeyIndex:
             self.live.remove(key)
             self._share_key(key)
             self.append_tombstone(key, record, row)
-            self.key_counts.add(main, key, False)
+            self.key_counts.add(main, key, birth=False)
             self.dead.add(key)
 
     def append_tombstone(self, key: bytes, record: bytes, row: bytes) -> None:
@@ -214,7 +214,7 @@ class KeyIndex:
 
     def live_range(self, start: bytes, end: bytes) -> Iterator[bytes]:
         """Iterate over a range's live keys in order. The index must not change meanwhile."""
-        keys: Iterator[bytes] = self.live.irange(start, end or None, (True, False))
+        keys: Iterator[bytes] = self.live.irange(start, end or None, inclusive=(True, False))
         return keys
 
     def live_records(self, start: bytes, end: bytes) -> Iterator[bytes]:

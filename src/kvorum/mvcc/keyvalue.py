@@ -67,9 +67,9 @@ def parse(stored: bytes) -> KeyValue:
     except ProtobufDecodeError:
         raise DamageError(
             "bucket key",
-            None,
-            f"a row is not a KeyValue; it starts with {stored[:40].hex()}",
-            ADVICE,
+            offset=None,
+            reason=f"a row is not a KeyValue; it starts with {stored[:40].hex()}",
+            advice=ADVICE,
         ) from None
 
 
@@ -91,7 +91,7 @@ def scan_summary(stored: bytes) -> Summary | None:
         while at < end:
             tag = stored[at]
             number, start = read_varint(stored, at + 1)
-            if tag == 0x0A or tag == 0x2A:  # noqa: PLR1714 - faster when compiled
+            if tag == 0x0A or tag == 0x2A:  # noqa: PLR1714 - key or value; faster when compiled
                 if start - at > 5:  # protobuf limits a length's encoding
                     return None
                 at = start + number
@@ -105,7 +105,7 @@ def scan_summary(stored: bytes) -> Summary | None:
                 version = to_signed(number)
             elif tag == 0x30:
                 lease = to_signed(number)
-            elif tag != 0x18:
+            elif tag != 0x18:  # mod_revision, which the index does not need
                 return None
     except DecodeError:
         return None

@@ -214,7 +214,7 @@ def all_hold_at(
 
 def _holds(store: Store, compare: Compare, revision: int) -> Generator[int, None, bool]:
     holds_for, has_keys = predicate(compare), False
-    rows = scan_rows(store, compare.key, range_bound(compare.range_end), revision, 0)
+    rows = scan_rows(store, compare.key, range_bound(compare.range_end), revision, keys_max=0)
     for _, values in scan_values(store, rows):
         if not all(map(holds_for, parse_all(values).kvs)):
             return False
@@ -269,7 +269,7 @@ def _range_steps(
     """Count, select and encode. If `revision` is `current`, the index can filter and sort."""
     count = yield from counting
     if request.count_only or not count:
-        return Chunks([range_tail(count, more=False)], 0)
+        return Chunks([range_tail(count, more=False)], keys=0)
     selected = selection(request, count)
     end = range_bound(request.range_end)
     rows = scan_rows(store, request.key, end, revision, selected.fetch_max or count)
@@ -352,7 +352,7 @@ def scan_rows(
     It stops after `keys_max` rows; 0: at the end of the range.
     """
     if end is None:
-        yield store.index.rows_at(start, None, revision)
+        yield store.index.rows_at(start, None, revision)  # the single key `start`
         return
     next_start: bytes | None = start
     rows_count, count = 0, min(keys_max or STEP_KEYS, STEP_KEYS)

@@ -17,10 +17,10 @@ def mark_lost_rows(index: KeyIndex, backend: Backend) -> Generator[int]:
     """Read every row of the index. Each step yields how many it gave to `Backend.mark_lost`."""
     start: bytes | None = b""
     while start is not None:
-        keys, start = index.known_keys(start, b"", STEP_KEYS)
+        keys, start = index.known_keys(start, b"", STEP_KEYS)  # b"": no upper bound
         lost_count = 0
         for key in keys:
-            for row in index.rows_since(key, b"", sys.maxsize) or ():
+            for row in index.rows_since(key, bound=b"", count_max=sys.maxsize) or ():  # all of them
                 with suppress(CorruptionError):  # the backend has reported it
                     if backend.get(KEY, row) is None:
                         backend.mark_lost(row)

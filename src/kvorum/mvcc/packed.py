@@ -154,7 +154,6 @@ class PackedRecords:
         return result
 
     def put(self, key: bytes, record: bytes) -> None:
-        """Add or replace the record of a key."""
         if not self.chunks:
             self.append(Chunk.of([key], [record]))
             return

@@ -90,7 +90,7 @@ class RangeChunks:
         if request.sort_target == SORT_BY_KEY or request.count_only:
             store.counters.ranges += 1
         else:
-            self._sorted = range_inline(store, request, b"")
+            self._sorted = range_inline(store, request, head=b"")  # None if it is too large
             if self._sorted is None:
                 raise StatusError(Code.UNIMPLEMENTED, _NO_SORTING)
 

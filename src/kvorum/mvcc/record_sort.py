@@ -48,7 +48,7 @@ def select_records(
 def fields_of(records: list[bytes], target: int) -> list[bytes]:
     """Return each record's mod revision, create revision or version."""
     if target == _MOD:
-        return [record[:8] for record in records]
+        return [record[:8] for record in records]  # a record starts with its mod revision
     if target == _CREATE:
         return [
             record[:8] if len(record) == PUT_ROW_BYTES else record[CREATE_AT:VERSION_AT]

@@ -384,7 +384,7 @@ def put_in(store: Store, txn: WriteTxn, request: PutRequest, awaited: bool) -> b
     body = b""
     ignore_value, wants_previous = request.ignore_value, awaited and request.prev_kv
     if ignore_value or wants_previous:
-        rows = store.index.newest_rows(key, None)
+        rows = store.index.newest_rows(key, end=None)
         previous = store.value(rows[0]) if rows else b""
         if ignore_value:
             value = value_of(previous)
@@ -410,7 +410,7 @@ def apply_delete_range(store: Store, request: DeleteRangeRequest, *, awaited: bo
     try:
         body = delete_range_in(store, txn, request, WRITE_RESPONSE_BYTES_MAX if awaited else None)
     except CorruptionError:
-        delete_range_in(store, txn, request, None)  # it failed in the read, before any delete
+        delete_range_in(store, txn, request, max_bytes=None)  # the read failed, before any delete
         txn.end()
         raise damage_status() from None
     txn.end()

@@ -66,7 +66,7 @@ class StoredIndex:
 
 
 def compact_revisions(get: Callable[[bytes], bytes | None]) -> tuple[int, int]:
-    """Return the finished and the scheduled compact revision."""
+    """Return the finished and the scheduled compact revision. `get` reads the bucket `meta`."""
     finished, scheduled = (get(name) for name in (FINISHED_COMPACT_REV, SCHEDULED_COMPACT_REV))
     return (
         NEVER_COMPACTED if finished is None else main_of(finished),
@@ -138,7 +138,7 @@ def _replay(index: KeyIndex, leases: dict[bytes, int], rows: Sequence[Row]) -> N
         key, lease = kv.key, kv.lease
         if not is_tombstone(row):
             index.put(key, row, main_of(row))
-        elif index.count(key, None):
+        elif index.count(key, end=None):
             index.delete([key], (row,), main_of(row))
         else:
             raise UnfitIndexError("a later delete names a key that the saved index lacks")

@@ -71,7 +71,7 @@ def check_row(row: bytes) -> None:
     if not (has_size and row[0] < 0x80 and row[8] == _SEPARATOR and row[9] < 0x80):
         raise DamageError(
             "bucket key",
-            None,
-            f"{row.hex()} is not a revision",
-            ADVICE,
+            offset=None,
+            reason=f"{row.hex()} is not a revision",
+            advice=ADVICE,
         )

@@ -60,7 +60,7 @@ class RowIndexer:
 
     def _note_birth(self, main: int, key: bytes) -> None:
         if main > self._compact_revision:  # older counts cannot be requested
-            self._index.key_counts.add(main, key, True)
+            self._index.key_counts.add(main, key, birth=True)
 
     def _add_tombstone(self, row: bytes, main: int, key: bytes) -> None:
         index = self._index
@@ -70,6 +70,6 @@ class RowIndexer:
             index.records[key] = row + TOMBSTONE_NUMBERS
         else:
             if is_alive(record):
-                index.key_counts.add(main, key, False)
+                index.key_counts.add(main, key, birth=False)
             index.append_tombstone(key, record, row)
         self._leases.pop(key, None)

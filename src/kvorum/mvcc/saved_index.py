@@ -101,7 +101,7 @@ class Saving:
         yield self._framed(IndexPiece(head=self._head))
         start: bytes | None = b""
         while start is not None:
-            keys, start = self._index.known_keys(start, b"", STEP_KEYS)
+            keys, start = self._index.known_keys(start, b"", STEP_KEYS)  # b"": no upper bound
             if len(keys) > STEP_KEYS:  # live and dead keys together
                 keys, start = keys[:STEP_KEYS], keys[STEP_KEYS]
             yield self._framed(IndexPiece(keys=self._keys(keys)))

@@ -134,7 +134,7 @@ class Plan:
             # Fast path for a single operation, as kube-apiserver sends.
             kind, request = self.steps[0]
             if kind == _PUT:
-                _check_put(store, request, ())
+                _check_put(store, request, deleted=())
                 return
             if kind == _RANGE:
                 check_range_in(store, request)
@@ -159,7 +159,7 @@ def _check_put(store: Store, request: PutRequest, deleted: IntervalSet | tuple[(
     # A transaction can delete a key and then put it (see the quirks in `checks`). Stock checks only
     # the prior state, and panics if the key is gone.
     if (request.ignore_value or request.ignore_lease) and (
-        key in deleted or not store.index.count(key, None)
+        key in deleted or not store.index.count(key, end=None)
     ):
         raise KeyNotFoundError
     if request.lease and not store.lessor.exists(request.lease):
@@ -235,7 +235,7 @@ def _change(store: Store, txn: WriteTxn, steps: Iterable[Step]) -> None:
         if kind == _PUT:
             put_in(store, txn, request, awaited=False)
         elif kind == _DELETE_RANGE:
-            delete_range_in(store, txn, request, None)
+            delete_range_in(store, txn, request, max_bytes=None)  # None: no response
 
 
 def _walk(outer: list[Iterator[Step]]) -> Iterator[Step]:

@@ -124,7 +124,7 @@ def _sizes_if_large(
     """Yield `_response_sizes`, unless both branches together read far less than the limit."""
     read_bytes, small_bytes = read_work * BYTES_PER_WORK, WRITE_RESPONSE_BYTES_MAX // 2
     rows = chain.from_iterable(
-        scan_rows(store, lookup.key, range_bound(lookup.range_end), store.revision, 0)
+        scan_rows(store, lookup.key, range_bound(lookup.range_end), store.revision, keys_max=0)
         for lookup in lookups
         if isinstance(lookup, DeleteRangeRequest)
     )
@@ -175,7 +175,7 @@ def _branch(store: Store, txn: TxnRequest, revision: int) -> Generator[int, None
 def _overlap(read: RangeRequest, deletion: DeleteRangeRequest) -> bool:
     start = max(read.key, deletion.key)
     ends = (range_bound(one.range_end or one.key + b"\0") for one in (read, deletion))
-    return all(not end or start < end for end in ends)
+    return all(not end or start < end for end in ends)  # an empty end is unbounded
 
 
 def _measure_compare(store: Store, compare: Compare) -> _Steps:
@@ -184,7 +184,7 @@ def _measure_compare(store: Store, compare: Compare) -> _Steps:
     if compare.target != BY_VALUE:
         yield store.index.count(key, end)  # apply visits exactly these index keys
         return
-    for _ in scan_values(store, scan_rows(store, key, end, store.revision, 0)):
+    for _ in scan_values(store, scan_rows(store, key, end, store.revision, keys_max=0)):
         yield 0
 
 

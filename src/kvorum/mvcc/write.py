@@ -61,7 +61,7 @@ class WriteTxn:
         if lease or store.leases:
             store.attach(key, lease)
         if self._events is not None:
-            self._events.append(Event(False, key, stored, main, create, version))
+            self._events.append(Event(False, key, stored, main, create, version))  # not a delete
         return main
 
     def delete_range(self, start: bytes, end: bytes | None) -> int:
@@ -83,11 +83,11 @@ class WriteTxn:
             let_threads_run()  # lets the heartbeat thread run
         if store.leases:
             for key in keys:
-                store.attach(key, 0)
+                store.attach(key, 0)  # detaches it from its lease
         if self._events is not None:
             main, mod = self._main, self._mod_field
             self._events += [
-                Event(True, key, tombstone + mod, main)
+                Event(True, key, tombstone + mod, main)  # a delete
                 for key, tombstone in zip(keys, tombstones, strict=True)
             ]
         return len(keys)

@@ -46,7 +46,9 @@ async def dial_tcp(host: str, port: int, local_address: str = "") -> socket.sock
     return await race(attempts, min(STAGGER_S, LAST_START_S / len(attempts)), socket.socket.close)
 
 
-def dial_blocking(address: tuple[str, int], timeout_s: float, _: None = None) -> socket.socket:
+def dial_blocking(
+    address: tuple[str, int], timeout_s: float, _source_address: None = None
+) -> socket.socket:
     """Replace `socket.create_connection`. Here the timeout covers the lookup and all addresses.
 
     Raises:
@@ -90,7 +92,7 @@ async def open_transport(
 
     def abort(opened: asyncio.Task[tuple[asyncio.Transport, asyncio.Protocol]]) -> None:
         if _has_succeeded(opened):
-            opened.result()[0].abort()
+            opened.result()[0].abort()  # the transport
 
     # If uvloop 0.21's `create_connection` is cancelled, it closes the descriptor but leaves it in
     # `sock`, which later closes whichever file has that number then.
@@ -106,7 +108,7 @@ async def open_transport(
 async def race[T](
     attempts: Iterable[Callable[[], Coroutine[Any, Any, T]]],
     stagger_s: float,
-    discard: Callable[[T], object] = lambda _: None,
+    discard: Callable[[T], object] = lambda _result: None,
 ) -> T:
     """Return the result of the first attempt that succeeds, and cancel the others.
 
@@ -152,7 +154,7 @@ async def _connect(address: str, port: int, local_address: str) -> socket.socket
     with _new_socket(family, shown) as sock:
         sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
         if local_address:
-            sock.bind(socket_address(local_address, 0)[1])
+            sock.bind(socket_address(local_address, port=0)[1])  # any free port
         if sys.platform == "win32":  # its event loop has no `add_writer`
             await loop.sock_connect(sock, target)
             return sock

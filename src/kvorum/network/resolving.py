@@ -85,7 +85,7 @@ def _is_numeric(host: str) -> bool:
 
 def _getaddrinfo(host: str, flags: int = 0) -> list[Any]:
     name = host.encode() if host.isascii() else host  # a str loads the IDNA codec
-    return socket.getaddrinfo(name or None, 0, 0, socket.SOCK_STREAM, 0, flags)
+    return socket.getaddrinfo(name or None, 0, 0, socket.SOCK_STREAM, 0, flags)  # any family
 
 
 def _ask_c_library(host: str) -> list[str]:

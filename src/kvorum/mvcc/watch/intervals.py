@@ -72,7 +72,6 @@ class IntervalMap[T]:
         node.values = (*node.values, value)
 
     def remove(self, start: bytes, end: bytes, value: T) -> None:
-        """Remove a value that was added with this interval."""
         order = (start, end)
         node = self._nodes[order]
         assert value in node.values

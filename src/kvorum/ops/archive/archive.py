@@ -217,6 +217,7 @@ class Archive:
                     return
 
     def _covering(self, revision: int) -> Iterator[Backup]:
+        """Yield the backups whose chains have the state at a revision."""
         yield from (one for one in self._before(revision) if one.newest >= revision)
         yield from (one for one in self._backups if one.oldest <= revision < one.revision)
 
@@ -267,7 +268,7 @@ class Archive:
                     except CorruptionError as error:
                         raise self._damaged_segment(error, backup, segment) from None
                     rows = [(row, stored) for kind, row, stored in records if kind == KEY_KIND]
-                    places[segment.first] = self._keep([rows], 0)
+                    places[segment.first] = self._keep([rows], whole_at=0)
                     deleted = {
                         at for at, _, place in self._kept(places[segment.first]) if not place
                     }
@@ -280,7 +281,7 @@ class Archive:
 
     def _full_changes(self, backup: Backup, until: int) -> Iterator[Change]:
         places = self._places[backup.directory]
-        if 0 not in places:
+        if 0 not in places:  # 0 stands for the full backup, which is unread so far
             self._report(f"reading {backup.directory}, a backup of revision {backup.revision}")
             try:
                 places[0] = self._keep(self._source.rows(backup), backup.revision)
@@ -325,6 +326,7 @@ class Archive:
         return self._file.append(marshal.dumps(changes))
 
     def _kept(self, places: Sequence[Place]) -> Iterator[Change]:
+        """Yield the changes that `_keep` has stored at `places`, newest first."""
         for place in reversed(places):
             yield from reversed(marshal.loads(self._file.read_at(*place)))
 

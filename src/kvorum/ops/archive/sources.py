@@ -112,10 +112,11 @@ class StoredLineage:
 def _read_bucket(name: str, file: SealedFile, bucket: bytes) -> Iterator[list[Row]]:
     """Yield a bucket's rows in key order; `BoltFile` needs a plain file. Raises CorruptionError."""
     first = unpack_meta(file.read_at(HEADER_BYTES, STAMPED_META_BYTES))
-    if isinstance(first, str):
-        raise CorruptionError(name, None, f"meta page 0: {first}")
+    if isinstance(first, str):  # the reason why it is invalid
+        raise CorruptionError(name, offset=None, reason=f"meta page 0: {first}")
     second = unpack_meta(file.read_at(first.page_size + HEADER_BYTES, STAMPED_META_BYTES))
     meta = newest_meta(Path(name), [first, second])
+    # `walk` takes a start key (b"": all), a number that marks the tree's pages, and its bucket.
     pages, owners = Pages(Path(name), file.read_at, meta), Owners(meta.high_water)
     try:
         buckets = dict(row for rows in walk(pages, meta.root, b"", owners, 1, None) for row in rows)

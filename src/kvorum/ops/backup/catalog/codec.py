@@ -55,7 +55,6 @@ class Packer:
             shutil.copyfileobj(_Compressing(source), target, BLOCK_BYTES)
 
     def unpacker(self) -> Unpacker:
-        """Return an unpacker for this packer's output."""
         return Unpacker(keys=self._own_keys)
 
     def pack_bytes(self, content: bytes) -> bytes:
@@ -168,7 +167,7 @@ def _require_zstd() -> None:
 
 def _pyrage() -> Any:
     try:
-        return pyrage
+        return pyrage  # a lazy import, which this first use loads
     except ImportError:
         raise ConfigError(f"encrypted backups: {install_hint('backup')}") from None
 

@@ -61,7 +61,7 @@ async def find_coverage(
         if not verdict.is_diverged:
             return Coverage(lineage, position.revision - lineage.newest, verdict.is_same)
         reasons.append(verdict.reason)
-    return Coverage(None, reason=reasons[0] if reasons else "")
+    return Coverage(lineage=None, reason=reasons[0] if reasons else "")
 
 
 async def read_first_row(client: Client, revision: int) -> bytes | None:

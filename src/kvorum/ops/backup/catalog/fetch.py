@@ -146,4 +146,4 @@ def _damaged(store: Store, name: str, reason: str) -> CorruptionError:
         "`kvorum backup --verify --store=STORE` shows what is intact; choose an intact backup"
         " with --backup"
     )
-    return CorruptionError(f"{store.url}/{name}", None, reason, advice)
+    return CorruptionError(f"{store.url}/{name}", offset=None, reason=reason, advice=advice)

@@ -34,7 +34,7 @@ Anchors = Callable[[Sequence[Backup]], Iterable[int]]
 """Returns the indexes in a lineage's backups at which chains are needed too."""
 
 
-def read_recent(store: Store, anchors: Anchors = lambda _: ()) -> Catalog:
+def read_recent(store: Store, anchors: Anchors = lambda _backups: ()) -> Catalog:
     """Read all manifests, and list the last chains of each lineage. Raises StoreError."""
     entries: dict[str, Backup | Unusable | None] = dict.fromkeys(list_backups(store))
     files: dict[str, list[str]] = {}

@@ -80,7 +80,7 @@ def verify_store(
 
 
 def _verify(reader: ChainReader, path: Path, damage: list[str]) -> Backup:
-    """Return the backup up to its first corrupt segment."""
+    """Return the backup up to its first corrupt segment, whose error is added to `damage`."""
     reader.fetch_full(path)
     heads = read_heads(reader.store, reader.backup, reader.backup.segments)
     for segment in reader.backup.segments:
