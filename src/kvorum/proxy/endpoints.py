@@ -70,9 +70,9 @@ class ProxyEndpoints:
         )
 
     async def handle(self, request: HttpRequest) -> HttpResponse:
-        path, elsewhere = clean_path(request)
-        if elsewhere is not None:
-            return elsewhere
+        path, redirect_or_error = clean_path(request)
+        if redirect_or_error is not None:
+            return redirect_or_error
         if path in {"/health", "/proxy/health"}:
             return await self._health(request)
         if path == "/metrics":

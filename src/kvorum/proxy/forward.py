@@ -146,6 +146,7 @@ def no_member(error: ConnectDeadlineError) -> StatusError:
 
 
 def _changed(kind: Any, change: Callable[[Any], None], raw: bytes) -> bytes:
+    """Parse `raw` as the message class `kind`, let `change` edit it, and encode it again."""
     message = kind.FromString(raw)
     change(message)
     data: bytes = message.SerializeToString()

@@ -83,7 +83,7 @@ class Renewals:
             try:
                 response = await self._leases.keep_alive_once(lease_id)
             except LeaseNotFoundError:
-                return Renewed(0)
+                return Renewed(ttl_s=0)
             except WireError as error:
                 drop_tracebacks(error)
                 self.forget(lease_id)
@@ -144,7 +144,7 @@ class _SharedStream:
             self._stream = self._listening = None
             stream.cancel()
             for lease_id in self._results:
-                self._answer(lease_id, None)
+                self._answer(lease_id, None)  # None tells its waiter that the stream has failed
 
     def _answer(self, lease_id: int, response: LeaseKeepAliveResponse | None) -> None:
         result = self._results.get(lease_id)

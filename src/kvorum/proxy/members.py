@@ -77,7 +77,7 @@ class Members:
             await asyncio.sleep(RETRY_DELAY_S)
 
     async def handle(self, caller: Caller, request: Any, raw: bytes) -> bytes:
-        """Handle MemberList."""
+        """Answer MemberList with the registered proxies, or else with this one."""
         members = await self._registered() if self._prefix else []
         if not members:
             members = [Member(name=socket.gethostname(), clientURLs=[self._address])]

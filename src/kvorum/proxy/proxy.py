@@ -106,7 +106,7 @@ class Proxy:
                 Listener(
                     [metrics],
                     endpoints.handle,
-                    None,
+                    grpc=None,
                     config=options.rpc,
                     acceptor=Acceptor(log, options.metrics_connections_max, evicts_idle=True),
                     secured=secured,

@@ -86,6 +86,6 @@ class ProxyServices:
                 renewals.forget(request.ID)
 
 
-def _nobody(*_: Any) -> Any:
+def _nobody(*_arguments: Any) -> Any:
     """Fill `GrpcApp`'s table of methods without auth. `ProxyCallers` supplies the real ones."""
     raise AssertionError("methods are bound per caller")

@@ -86,7 +86,7 @@ class Gateway:
             end.transport.abort()
 
     async def dial(self, near: ProxyConnection) -> bool:
-        """Connect a client to the next reachable member. Return False if there is none."""
+        """Connect `near`, a client's side, to the next reachable member. False if there is none."""
         for remote in self._in_turn():
             try:
                 await open_transport(await _dial(remote), lambda: ProxyConnection(None, near))

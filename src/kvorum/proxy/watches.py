@@ -12,7 +12,7 @@ from kvorum.rpc.grpc.frames import frame
 
 WATCHES_MAX: Final = 100_000
 """The maximum number of watches per stream."""
-FOR_ALL: Final = -1
+FOR_ALL: Final = -1  # the watch ID of a progress response for the whole stream
 
 
 class Watches:
@@ -55,7 +55,7 @@ class Watches:
         self._receivers.clear()
 
     def _create(self, request: WatchCreateRequest) -> None:
-        watch_id = request.watch_id or self._free_id()
+        watch_id = request.watch_id or self._free_id()  # 0 asks the server to choose
         if watch_id in self._receivers or len(self._receivers) >= WATCHES_MAX:
             is_taken = watch_id in self._receivers
             reason = DUPLICATE_ID_REASON if is_taken else TooManyRequestsError.text
@@ -85,6 +85,7 @@ class Watches:
         return self._next_id - 1
 
     def _header(self) -> bytes:
+        """Encode a response that has only the header. Further fields are appended to it."""
         return WatchResponse(header=self._feeds.header).SerializeToString()
 
     def _leave(self, receiver: Receiver) -> None:

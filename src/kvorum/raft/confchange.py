@@ -40,7 +40,7 @@ def decode_change(entry: Entry) -> ConfChangeV2:
 def encode_change(change: ConfChange | ConfChangeV2) -> Entry:
     """Build the entry of a change. A V1 change stays V1, so that old members can read it."""
     kind = EntryType.CONF_CHANGE if isinstance(change, ConfChange) else EntryType.CONF_CHANGE_V2
-    return Entry(kind, 0, 0, change.encode())
+    return Entry(kind, data=change.encode())
 
 
 def leaves_joint(change: ConfChangeV2) -> bool:

@@ -162,7 +162,7 @@ class Raft:
         """
         self.log.commit_to(max(hard_state.commit, applied))
         if applied:
-            self.log.applied_to(applied, 0)
+            self.log.applied_to(applied, size_bytes=0)
         self.term = hard_state.term
         self.vote = hard_state.vote
 
@@ -210,7 +210,7 @@ class Raft:
                 # Several proposals in one Ready need only one response.
                 last.index = index
                 return
-        waiting.append(Message(_APP_RESP, self.id, self.id, self.term, 0, index))
+        waiting.append(Message(_APP_RESP, self.id, self.id, self.term, 0, index))  # 0: no log term
 
     # -- roles and terms ---------------------------------------------------------------------
 
@@ -329,7 +329,7 @@ class Raft:
     # -- storage -----------------------------------------------------------------------------
 
     def _stored(self, message: Message) -> None:
-        if message.index:
+        if message.index:  # 0 if the write has made no entries stable
             self.log.unstable.stored_to(message.index, message.log_term)
         if message.snapshot is not None:
             self.snapshot_stored(message.snapshot)
@@ -338,7 +338,7 @@ class Raft:
         """Record that a snapshot is durable and has replaced the state machine."""
         index = snapshot.metadata.index
         self.log.unstable.snapshot_stored(index)
-        self.applied_to(index, 0)
+        self.applied_to(index, size_bytes=0)
 
     def _applied(self, message: Message) -> None:
         entries = message.entries

@@ -85,7 +85,7 @@ def _check_run(message: Message) -> None:
 
 
 def _acknowledge(raft: Raft, leader: int, index: int) -> None:
-    raft.send(Message(MessageType.APP_RESP, leader, 0, 0, 0, index))
+    raft.send(Message(MessageType.APP_RESP, leader, 0, 0, 0, index))  # `send` adds sender and term
 
 
 def _refuse(raft: Raft, message: Message) -> None:

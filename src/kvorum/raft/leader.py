@@ -75,7 +75,7 @@ def append(raft: Raft, entries: list[Entry]) -> None:
 
 
 def propose_data(raft: Raft, batch: list[bytes]) -> None:
-    """Propose normal entries (hot path).
+    """Propose normal entries, whose type is 0 (hot path).
 
     0.25 µs an entry in large batches in pure Python, mostly to create the `Entry`.
 
@@ -122,7 +122,7 @@ def propose(raft: Raft, entries: list[Entry]) -> None:
 
 
 def _check_open(raft: Raft) -> None:
-    if raft.id not in raft.tracker.progress:
+    if raft.id not in raft.tracker.progress:  # this leader has been removed from the cluster
         raise ProposalDroppedError(DropReason.REMOVED)
     if raft.lead_transferee != NO_MEMBER:
         raise ProposalDroppedError(DropReason.TRANSFERRING)
@@ -313,7 +313,7 @@ def _respond_to_read_index(raft: Raft, request: Message, index: int) -> None:
 
 
 def _on_transfer(raft: Raft, message: Message, progress: Progress) -> None:
-    to = message.from_
+    to = message.from_  # a MsgTransferLeader names the transferee as its sender
     if progress.is_learner or to in {raft.id, raft.lead_transferee}:
         raft.ignore(message, "nothing to hand over")
         return

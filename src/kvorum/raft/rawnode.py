@@ -124,7 +124,7 @@ class RawNode:
         if raft.role is StateRole.LEADER:
             leader.propose_data(raft, batch)
             return
-        entries = [Entry(0, 0, 0, data) for data in batch]
+        entries = [Entry(0, 0, 0, data) for data in batch]  # normal; the leader sets term and index
         raft.step(Message(MessageType.PROP, from_=raft.id, entries=entries))
 
     def propose_conf_change(self, change: ConfChange | ConfChangeV2) -> None:

@@ -63,7 +63,7 @@ class Tracker:
             known.is_learner = member in config.learners
             progress[member] = known
         self.config, self.progress = config, progress
-        self.peers = [item for item in progress.items() if item[0] != self._self_id]
+        self.peers = [(id_, known) for id_, known in progress.items() if id_ != self._self_id]
         self._own = progress.get(self._self_id)
         self._only_voter = None
         if not config.is_joint and len(config.voters) == 1:

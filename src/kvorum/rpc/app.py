@@ -107,13 +107,13 @@ def client_services(
     streams = partial(_streams, config, log, batcher)
 
     def unary(api: ClientServer, path: str) -> UnaryMethod:
-        return service_of[path](api)[path][1]
+        return service_of[path](api)[path][1]  # the method, without its request class
 
     def stop(error: WireError) -> None:
         batcher.flush()
         queues.end(error)
 
-    # These serve while authentication is disabled. It may be enabled while a call waits.
+    # A caller without a user serves while auth is disabled. It may be enabled while a call waits.
     anonymous = server if callers is None else callers.api(partial(Caller, b""))
     methods = {
         path: (kind, api.access.guarded(path, method))
@@ -161,7 +161,7 @@ def _unary_services(
         maintenance.methods,
         auth.methods,
         health.methods,
-        lambda _: insight.methods(metrics),
+        lambda _server: insight.methods(metrics),
         concurrency,
     ]
 

@@ -151,8 +151,8 @@ class AuditLog:
         return is_denied or random.random() < self._reads
 
 
-def _nobody(_: Client) -> bytes:
-    return b""
+def _nobody(_client: Client) -> bytes:
+    return b""  # the default of `user_of`: no user name
 
 
 def _method(path: str) -> str:

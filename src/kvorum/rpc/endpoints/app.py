@@ -79,9 +79,9 @@ class Endpoints:
 
     async def client(self, request: HttpRequest) -> HttpResponse:
         """Handle a request on a client port."""
-        path, elsewhere = clean_path(request)
-        if elsewhere is not None:
-            return elsewhere
+        path, redirect_or_error = clean_path(request)
+        if redirect_or_error is not None:
+            return redirect_or_error
         if path == "/version":
             if request.method != "GET":
                 return not_allowed("GET")
@@ -98,8 +98,8 @@ class Endpoints:
 
     async def metrics(self, request: HttpRequest) -> HttpResponse:
         """Handle a request on a metrics port."""
-        path, elsewhere = clean_path(request)
-        return elsewhere or await self._probe(request, path)
+        path, redirect_or_error = clean_path(request)
+        return redirect_or_error or await self._probe(request, path)
 
     async def _probe(self, request: HttpRequest, path: str) -> HttpResponse:
         if path == "/health":

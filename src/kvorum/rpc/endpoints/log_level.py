@@ -52,7 +52,7 @@ class LogLevel:
         if self._changed is not None:
             self._changed(level)
         self._log.warn("log level changed", log_level=level.name.lower())
-        return HttpResponse(204, b"", "")
+        return HttpResponse(204, b"", content_type="")
 
 
 def _member(values: dict[str, Any], name: str) -> Any:

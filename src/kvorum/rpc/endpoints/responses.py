@@ -49,6 +49,6 @@ def moved(path: str, method: str) -> HttpResponse:
     """Return a 301 redirect, with an HTML body for GET and HEAD."""
     where = quote(path)
     if method not in {"GET", "HEAD"}:
-        return HttpResponse(301, b"", "", (("location", where),))
+        return HttpResponse(301, b"", content_type="", extra=(("location", where),))
     body = f'<a href="{where}">Moved Permanently</a>.\n\n'.encode()
     return HttpResponse(301, body, HTML, (("location", where),))

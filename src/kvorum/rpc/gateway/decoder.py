@@ -91,7 +91,7 @@ class Decoder:
         self._version = version
         self._dialect = Dialect(version)
         self._size_max = size_max
-        self._turn = FairSemaphore(1)
+        self._turn = FairSemaphore(1)  # the worker takes one body at a time, fairly by client
         self._parse_lock = FairSemaphore(1)
         self._worker: _Worker | None = None
 

@@ -44,7 +44,7 @@ class Gateway:
     def covers(self, request: HttpRequest) -> bool:
         path = _clean(_path(request))
         return any(path.startswith(f"{prefix}/") for prefix in self._prefixes) or (
-            path == self._prefixes[0]
+            path == self._prefixes[0]  # the version's own prefix, which `open` redirects
         )
 
     def open(self, request: HttpRequest, exchange: Exchange) -> Receiver:
@@ -82,5 +82,6 @@ def _clean(path: str) -> str:
 
 
 def _moved(path: str, request: HttpRequest) -> HttpResponse:
+    """Redirect to `path` with the same query, without a body or a content type."""
     query = request.target.partition("?")[2]
     return HttpResponse(301, b"", "", extra=(("location", f"{path}?{query}" if query else path),))

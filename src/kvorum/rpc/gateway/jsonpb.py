@@ -159,7 +159,7 @@ def _reader(field: FieldDescriptor, names_before_35: bool) -> Reader:
     return _READERS.get(field.type, _read_nothing)
 
 
-def _read_nothing(_: Any) -> Any:
+def _read_nothing(_value: Any) -> Any:
     raise AssertionError("a message field has no scalar reader")
 
 

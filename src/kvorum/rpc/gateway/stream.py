@@ -187,12 +187,12 @@ class StreamRequest:
             handler.message(request)
         if not self._route.client_streams:
             self._ignores_input = True  # the method takes only one request
-            self._values = ValueReader(0)
+            self._values = ValueReader(size_max=0)
 
     def _break(self) -> None:
-        """Treat the request body as ended."""
+        """Treat the request body as ended, and drop what is buffered of it."""
         self._ignores_input = self._ended = True
-        self._values = ValueReader(0)
+        self._values = ValueReader(size_max=0)
 
     def _open(self) -> CallHandler:
         """Return the call's handler, starting the method on first use."""
@@ -209,7 +209,7 @@ class StreamRequest:
         if wait_s is not None:
             self._timer = asyncio.get_running_loop().call_later(wait_s, self._expired)
         self._exchange.disable_timeout()
-        method = entry[1]
+        method = entry[1]  # after the request class
         if services.metrics.audit is not None:
             name = self._request.common_name.encode()
             client = Client(self._exchange.remote, self.metadata.headers, name)
@@ -336,7 +336,7 @@ class StreamRequest:
         if self._is_holding_back:
             self._exchange.set_read_paused(False)
         self._reservation.drop()
-        self._values = ValueReader(0)
+        self._values = ValueReader(size_max=0)
         if self._timer is not None:
             self._timer.cancel()
         services = self._gateway.services

@@ -121,7 +121,7 @@ class Callers[ApiT: GatedApi]:
         """Return the streaming method at `path`, bound to the caller."""
         token, name = token_of(headers), self._name(headers, common_name)
         api = self._api(token, name)
-        method = self._streams(api)[path][1]
+        method = self._streams(api)[path][1]  # after the request class
         is_late = not self._port.caller(token, name).is_known and self._port.is_to_come(token)
         login = self._port.wait_linearizable if is_late else None  # its login may not be applied
         return lambda call: GuardedStream(method, call, api.access, path, login)
@@ -189,7 +189,7 @@ class GuardedStream:
             raise TooManyRequestsError
         self._held.append(request)
         if self._task is None:
-            self._task = asyncio.ensure_future(self._catch_up(None))
+            self._task = asyncio.ensure_future(self._catch_up(login=None))
 
     async def _catch_up(self, login: Callable[[], Awaitable[None]] | None) -> None:
         try:

@@ -404,7 +404,7 @@ class StreamCall:
             self._metrics.ended(status)
             took_s = monotonic_s() - self._start_s
             if took_s > self._metrics.report_above_s:
-                self._server.metrics.finished(self._metrics, took_s, None)
+                self._server.metrics.finished(self._metrics, took_s, call=None)
         if self._timer is not None:
             self._timer.cancel()
         self._server.open_calls.pop(self, None)
@@ -430,7 +430,6 @@ def report_internal_error(log: Logger, error: BaseException) -> StatusError:
 
 
 def client_of(stream: Stream, headers: Headers) -> Client:
-    """Describe the client of a call on `stream`."""
     connection = stream.connection
     return Client(connection.remote, headers, connection.common_name or b"")
 

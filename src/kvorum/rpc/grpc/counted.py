@@ -87,7 +87,6 @@ def counted_unary(
 
 
 def counted_stream(method: StreamMethod, metrics: MethodMetrics) -> StreamMethod:
-    """Wrap a streaming method to record metrics."""
     return lambda call: CountedStream(method, metrics, call)
 
 

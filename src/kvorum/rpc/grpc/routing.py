@@ -152,7 +152,7 @@ class GrpcApp(CallServer):
             return None
         kind, method, metrics = registered
         if self.auth_state.enabled:
-            method = self.method_of(path, headers, None)
+            method = self.method_of(path, headers, common_name=None)
         counted = counted_unary(method, metrics, self.as_wire_error)
         return kind, traced_unary(counted, self._tracer, path) if self._tracer else counted
 

@@ -110,13 +110,14 @@ def traced_unary(method: SettledMethod, tracer: Tracer, path: str) -> SettledMet
     """Wrap a method for in-process callers (the JSON gateway) to create a span per call."""
 
     def call(request: Any, raw: bytes) -> bytes | Awaitable[bytes | LongResponse]:
-        span = tracer.start(path, (), "")
+        span = tracer.start(path, (), "")  # no headers, and no remote address
         return call_observed(method, request, raw, lambda outcome: span.end(*_status(outcome)))
 
     return call
 
 
 def _status(outcome: Outcome) -> tuple[int, str]:
+    """Return the gRPC status and message for a response, an error, or None (cancelled)."""
     if not isinstance(outcome, BaseException):
         return Code.CANCELLED if outcome is None else Code.OK, ""
     if error := expected_status(outcome):

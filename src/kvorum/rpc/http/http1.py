@@ -355,7 +355,7 @@ class Http1Connection:
         pairs = [(name.encode(), value.encode()) for name, value in headers]
         self._write(h11.InformationalResponse(status_code=101, headers=pairs))
         self.flush()
-        rest = self._machine.trailing_data[0]
+        rest = self._machine.trailing_data[0]  # bytes that h11 has received but not parsed
         websocket = self._websocket = WebSocket(self._transport, self)
         websocket.open(self._router, request)
         if rest:

@@ -52,7 +52,7 @@ class Router:
                 return FixedReceiver(refusal, exchange)
             exchange.common = access.headers(request)
             if request.method == "OPTIONS":
-                return FixedReceiver(HttpResponse(200, b"", ""), exchange)
+                return FixedReceiver(HttpResponse(200, b"", content_type=""), exchange)
         gateway = self.gateway
         if gateway is not None and gateway.covers(request):
             return gateway.open(request, exchange)

@@ -115,7 +115,7 @@ class WebSocket:
     def open(self, router: Router, request: HttpRequest) -> None:
         receiver = router.open(inner_request(request), self)
         if isinstance(receiver, FixedReceiver):
-            receiver.data(b"", True)  # it waits for the end of the body, which would come too late
+            receiver.data(b"", ended=True)  # the real end of the body would come too late for it
         if not self._is_done:
             self._receiver = receiver
 
@@ -156,7 +156,7 @@ class WebSocket:
 
     def _take(self, event: object) -> None:
         if isinstance(event, TextMessage | BytesMessage):
-            # Message fragments are forwarded as they arrive, without buffering.
+            # Fragments are forwarded as they arrive. None of them ends the body, hence the False.
             data = event.data.encode() if isinstance(event, TextMessage) else bytes(event.data)
             if self._receiver is not None:
                 self._receiver.data(data + b"\n" if event.message_finished else data, False)

@@ -101,7 +101,7 @@ class MethodMetrics:
         """Calls that take longer must be reported to `CallMetrics.finished`."""
 
     def ended(self, status: int) -> None:
-        if status == 0:
+        if status == 0:  # OK
             self.ok += 1
         else:
             self.count_failed(status)
@@ -198,7 +198,7 @@ class CallMetrics:
         self._warning_s = self._log_above_s = warning_s if slow is not None else NEVER_S
         self._slow = slow
         self.audit = audit
-        self.user_of: Callable[[Client], bytes] = lambda _: b""
+        self.user_of: Callable[[Client], bytes] = lambda _client: b""
         """Returns a client's user name, while authentication is enabled."""
         self._observers: list[Callable[[EndedCall], None]] = []
         self._methods: dict[str, MethodMetrics] = {}

@@ -45,7 +45,7 @@ class GcPauses:
         if self._note in gc.callbacks:
             gc.callbacks.remove(self._note)
 
-    def _note(self, phase: str, _: Mapping[str, Any]) -> None:
+    def _note(self, phase: str, _info: Mapping[str, Any]) -> None:
         if phase == "start":
             self._start_s = time.perf_counter()
             return
@@ -150,7 +150,7 @@ def open_descriptors() -> int | None:
 
 
 def descriptor_limit() -> int:
-    return resource.getrlimit(resource.RLIMIT_NOFILE)[0]
+    return resource.getrlimit(resource.RLIMIT_NOFILE)[0]  # the soft limit
 
 
 def tasks_and_threads() -> int:

@@ -1,6 +1,7 @@
 """etcdserverpb.Auth.
 
 Requests are parsed with the Raft log's message classes: names are bytes, as in stock etcd.
+A method gets its request parsed and raw. Its response starts with the encoded `server.header()`.
 """
 
 from collections.abc import Iterable
@@ -43,30 +44,30 @@ _CHANGES = {
 
 
 def methods(server: AuthServer) -> UnaryMethods:
-    async def status(_: AuthStatusRequest, __: bytes) -> bytes:
+    async def status(_request: AuthStatusRequest, _raw: bytes) -> bytes:
         auth = await server.read_auth()
         response = AuthStatusResponse(enabled=auth.enabled, authRevision=auth.revision)
         return server.header() + response.SerializeToString()
 
-    async def user_get(request: requests.AuthUserGetRequest, _: bytes) -> bytes:
+    async def user_get(request: requests.AuthUserGetRequest, _raw: bytes) -> bytes:
         user = (await server.read_auth()).user(request.name)
         response = AuthUserGetResponse(roles=_texts(user.roles))
         return server.header() + response.SerializeToString()
 
-    async def user_list(_: AuthUserListRequest, __: bytes) -> bytes:
+    async def user_list(_request: AuthUserListRequest, _raw: bytes) -> bytes:
         names = (await server.read_auth()).user_names()
         return server.header() + AuthUserListResponse(users=_texts(names)).SerializeToString()
 
-    async def role_get(request: requests.AuthRoleGetRequest, _: bytes) -> bytes:
+    async def role_get(request: requests.AuthRoleGetRequest, _raw: bytes) -> bytes:
         permissions = (await server.read_auth()).permissions(request.role)
         return server.header() + AuthRoleGetResponse(perm=permissions).SerializeToString()
 
-    async def role_list(_: AuthRoleListRequest, __: bytes) -> bytes:
+    async def role_list(_request: AuthRoleListRequest, _raw: bytes) -> bytes:
         names = (await server.read_auth()).role_names()
         return server.header() + AuthRoleListResponse(roles=_texts(names)).SerializeToString()
 
     def change(field: str) -> Any:
-        def method(request: Any, _: bytes) -> Response:
+        def method(request: Any, _raw: bytes) -> Response:
             return server.change_auth(field, request)
 
         return method
@@ -75,12 +76,12 @@ def methods(server: AuthServer) -> UnaryMethods:
         "AuthStatus": (AuthStatusRequest, status),
         "Authenticate": (
             requests.InternalAuthenticateRequest,
-            lambda request, _: server.authenticate(request),
+            lambda request, _raw: server.authenticate(request),
         ),
-        "UserAdd": (requests.AuthUserAddRequest, lambda request, _: server.user_add(request)),
+        "UserAdd": (requests.AuthUserAddRequest, lambda request, _raw: server.user_add(request)),
         "UserChangePassword": (
             requests.AuthUserChangePasswordRequest,
-            lambda request, _: server.user_change_password(request),
+            lambda request, _raw: server.user_change_password(request),
         ),
         "UserGet": (requests.AuthUserGetRequest, user_get),
         "UserList": (AuthUserListRequest, user_list),
