@@ -92,7 +92,7 @@ def _eager(work: Callable[[float, float], Value]) -> Callable[[Value, Operand], 
     return lambda left, right: work(left, right())
 
 
-_OPERATORS = {
+_OPERATORS = {  # level, of_bools, gives_bool, work
     "||": _Operator(1, True, True, lambda left, right: left or right()),
     "&&": _Operator(2, True, True, lambda left, right: left and right()),
     "==": _Operator(3, None, True, _eager(operator.eq)),
@@ -160,7 +160,7 @@ class _Parser:
             position = found.end()
 
     def parse(self) -> _Node:
-        part = self._expression(1)
+        part = self._expression(level=1)
         if self._tokens:
             raise self._error(f"unexpected {self._tokens[0]!r}")
         if not part.is_bool:
@@ -206,9 +206,9 @@ class _Parser:
             return part
         if _NUMBER.match(token):
             number = float(token)
-            return _Node(lambda _: number, is_bool=False)
+            return _Node(lambda _variables: number, is_bool=False)
         if token in {"true", "false"}:
-            return _Node(lambda _: token == "true", is_bool=True)
+            return _Node(lambda _variables: token == "true", is_bool=True)
         if token in VARIABLES:
             return _Node(lambda variables: variables[token], is_bool=False)
         if token.isidentifier():
@@ -216,7 +216,7 @@ class _Parser:
         raise self._error(f"unexpected {token!r}")
 
     def _grouped(self) -> _Node:
-        part = self._expression(1)
+        part = self._expression(level=1)
         if not self._tokens or self._tokens.pop(0) != ")":
             raise self._error("a parenthesis is not closed")
         return part

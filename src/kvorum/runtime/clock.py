@@ -22,7 +22,7 @@ def run_queue_s() -> float:
     """
     try:
         with open("/proc/thread-self/schedstat", "rb", buffering=0) as file:
-            return int(file.read().split()[1]) / 1e9
+            return int(file.read().split()[1]) / 1e9  # the second field, in nanoseconds
     except OSError:
         return 0.0
 

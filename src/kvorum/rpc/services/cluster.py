@@ -29,24 +29,24 @@ def methods(server: ClusterServer) -> UnaryMethods:
         body: bytes = kind(members=members, **more).SerializeToString()
         return server.header_without_revision() + body
 
-    async def member_list(request: MemberListRequest, _: bytes) -> bytes:
+    async def member_list(request: MemberListRequest, _raw_request: bytes) -> bytes:
         if request.linearizable:
             await server.wait_linearizable()
         return respond(MemberListResponse)
 
-    async def member_add(request: MemberAddRequest, _: bytes) -> bytes:
+    async def member_add(request: MemberAddRequest, _raw_request: bytes) -> bytes:
         added = await server.member_add(request.peerURLs, is_learner=request.isLearner)
         return respond(MemberAddResponse, member=Member(**added))
 
-    async def member_remove(request: MemberRemoveRequest, _: bytes) -> bytes:
+    async def member_remove(request: MemberRemoveRequest, _raw_request: bytes) -> bytes:
         await server.member_remove(request.ID)
         return respond(MemberRemoveResponse)
 
-    async def member_update(request: MemberUpdateRequest, _: bytes) -> bytes:
+    async def member_update(request: MemberUpdateRequest, _raw_request: bytes) -> bytes:
         await server.member_update(request.ID, request.peerURLs)
         return respond(MemberUpdateResponse)
 
-    async def member_promote(request: MemberPromoteRequest, _: bytes) -> bytes:
+    async def member_promote(request: MemberPromoteRequest, _raw_request: bytes) -> bytes:
         await server.member_promote(request.ID)
         return respond(MemberPromoteResponse)
 

@@ -41,7 +41,7 @@ class Watching:
         self._call = call
         self._service = SERVICE
         self._last_status = b""
-        self._end: Callable[[], None] | None = None
+        self._end: Callable[[], None] | None = None  # unsubscribes; None before the request
 
     def message(self, request: HealthCheckRequest) -> None:
         if self._end is not None:
@@ -66,12 +66,12 @@ class Watching:
 
 
 def methods(server: ServingStatusSource) -> UnaryMethods:
-    def check(request: HealthCheckRequest, _: bytes) -> bytes:
+    def check(request: HealthCheckRequest, _raw_request: bytes) -> bytes:
         if request.service != SERVICE:
             raise StatusError(Code.NOT_FOUND, "unknown service")
         return _status(server, request.service)
 
-    def list_all(_: HealthListRequest, __: bytes) -> bytes:
+    def list_all(_request: HealthListRequest, _raw_request: bytes) -> bytes:
         status = HealthCheckResponse.FromString(_status(server, SERVICE))
         return HealthListResponse(statuses={SERVICE: status}).SerializeToString()
 

@@ -15,7 +15,7 @@ LIMIT_MAX: Final = 1_000
 
 
 def methods(metrics: CallMetrics) -> UnaryMethods:
-    def busiest(request: BusiestRequest, _: bytes) -> Awaitable[bytes]:
+    def busiest(request: BusiestRequest, _raw_request: bytes) -> Awaitable[bytes]:
         if not (0 < request.milliseconds <= MILLISECONDS_MAX and 0 < request.limit <= LIMIT_MAX):
             raise StatusError(
                 Code.INVALID_ARGUMENT,

@@ -33,10 +33,10 @@ class MaintenanceBackend(StatusSource, LeadershipServer, MaintenanceServer, Prot
 
 
 def methods(server: MaintenanceBackend) -> UnaryMethods:
-    def status(_: StatusRequest, __: bytes) -> bytes:
+    def status(_request: StatusRequest, _raw_request: bytes) -> bytes:
         return server.header() + StatusResponse(**server.status()).SerializeToString()
 
-    async def hash_kv(request: HashKVRequest, _: bytes) -> bytes:
+    async def hash_kv(request: HashKVRequest, _raw_request: bytes) -> bytes:
         value, compact_revision, hashed = await server.hash_kv(request.revision)
         response = HashKVResponse(
             hash=value, compact_revision=compact_revision, hash_revision=hashed
@@ -46,19 +46,19 @@ def methods(server: MaintenanceBackend) -> UnaryMethods:
     def alarm(request: AlarmRequest, raw: bytes) -> Response:
         return server.alarm(request, raw)
 
-    async def move_leader(request: MoveLeaderRequest, _: bytes) -> bytes:
+    async def move_leader(request: MoveLeaderRequest, _raw_request: bytes) -> bytes:
         await server.move_leader(request.targetID)
         return b""  # stock leaves the header out
 
-    async def defragment(_: DefragmentRequest, __: bytes) -> bytes:
+    async def defragment(_request: DefragmentRequest, _raw_request: bytes) -> bytes:
         await server.defragment()
         return b""  # as above
 
-    async def hash_database(_: HashRequest, __: bytes) -> bytes:
+    async def hash_database(_request: HashRequest, _raw_request: bytes) -> bytes:
         response = HashResponse(hash=await server.hash_database())
         return server.header() + response.SerializeToString()
 
-    async def downgrade(request: DowngradeRequest, _: bytes) -> bytes:
+    async def downgrade(request: DowngradeRequest, _raw_request: bytes) -> bytes:
         version = await server.downgrade(request)
         return server.header() + DowngradeResponse(version=version).SerializeToString()
 

@@ -29,6 +29,6 @@ def stream_range(server: KvServer, call: Call, log: Logger) -> CallHandler:
 
 
 def _frame(chunk: bytes) -> bytes:
-    """Frame a chunk as a RangeStreamResponse."""
+    """Wrap a chunk in a RangeStreamResponse, after gRPC's prefix (uncompressed, length)."""
     head = _RANGE_RESPONSE_TAG + varint(len(chunk))
     return b"\0%b%b%b" % ((len(head) + len(chunk)).to_bytes(4, "big"), head, chunk)

@@ -58,11 +58,11 @@ async def _send(source: SnapshotReading, version: bytes, to: ServerStreamingCall
     while chunk := await source.read():
         left -= len(chunk)
         await to.send(_frame(left, chunk, end), UNSENT_BYTES_MAX)
-    await to.send(_frame(0, source.digest, end), UNSENT_BYTES_MAX)
+    await to.send(_frame(left=0, blob=source.digest, end=end), UNSENT_BYTES_MAX)
 
 
 def _frame(left: int, blob: bytes, end: bytes) -> bytes:
-    """Frame a SnapshotResponse with a single copy: 20 µs for 128 KiB."""
+    """Encode a SnapshotResponse after gRPC's prefix, with a single copy: 20 µs for 128 KiB."""
     remaining = _REMAINING_TAG + varint(left) if left else b""
     head = remaining + _BLOB_TAG + varint(len(blob))
     size = len(head) + len(blob) + len(end)

@@ -22,9 +22,9 @@ def as_unknown(error: WireError) -> WireError:
 def with_unknown_code(
     method: Callable[[Any], Awaitable[bytes]],
 ) -> Callable[[Any, bytes], Awaitable[bytes]]:
-    """Wrap a unary method so that its errors have code UNKNOWN."""
+    """Return a route's handler, which also gets the encoded request. Errors become UNKNOWN."""
 
-    async def call(request: Any, _: bytes) -> bytes:
+    async def call(request: Any, _raw_request: bytes) -> bytes:
         try:
             return await method(request)
         except WireError as error:

@@ -16,7 +16,7 @@ from kvorum.server.interfaces.clients import WatchServer
 
 
 class Watching:
-    """One Watch call: the handler of its messages, and the sink of its responses."""
+    """One Watch call: the handler of its messages, and the `WatchSink` of its responses."""
 
     __slots__ = ("_batcher", "_call", "_send", "_stream")
 
@@ -28,6 +28,7 @@ class Watching:
         call.start()
 
     def send(self, message: bytes) -> bool:
+        """Send with gRPC's prefix (uncompressed, length). False asks the hub to pause."""
         return self._send(b"\0" + len(message).to_bytes(4, "big") + message)
 
     def send_parts(self, parts: Sequence[bytes | memoryview]) -> bool:

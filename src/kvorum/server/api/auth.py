@@ -36,6 +36,7 @@ class AuthApi:
         return await self._credentials.authenticate(request)
 
     def change_auth(self, field: str, request: Any) -> asyncio.Future[bytes]:
+        """Propose a user or role change. `field` is its name in InternalRaftRequest."""
         _check(request)
         tag = entries.tag_of(field)
         method = self._state.applier.own_method(tag)

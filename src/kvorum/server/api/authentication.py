@@ -11,14 +11,14 @@ from kvorum.server.api.member import MemberApi
 from kvorum.server.api.parts import MemberParts
 from kvorum.server.interfaces.clients import Caller
 
-UNKNOWN: Final = Caller(b"", is_known=False)
+UNKNOWN: Final = Caller(user=b"", is_known=False)
 
 _known: Final = lru_cache(maxsize=1024)(Caller)
 """Every check needs a `Caller`, and looking one up is cheaper than building it."""
 
 
 class Authenticator:
-    """Implements `CallerResolver`."""
+    """Implements `CallerResolver`. Tokens are JWTs, or else simple: `<letters>.<Raft index>`."""
 
     def __init__(self, parts: MemberParts) -> None:
         self._parts = parts

@@ -69,7 +69,7 @@ class CopyApi:
             type=MessageType.SNAP,
             to=member_id,
             from_=self._state.member_id,
-            snapshot=Snapshot(None, SnapshotMetadata(ConfState(), 0, 0)),  # filled in below
+            snapshot=Snapshot(None, SnapshotMetadata(ConfState(), 0, 0)),  # `_raft` fills it in
         )
         async with self._raft.snapshot_bytes(message) as database:
             self._check_sound()

@@ -104,7 +104,8 @@ class Credentials:
         if self.jwt_tokens is not None:
             sign = partial(self.jwt_tokens.make, user, revision)
             token = await self._signing_slots.run_on_thread(user, sign)
-            return self._state.headers.at(self._state.store.revision) + delimited(b"\x12", token)
+            token_field = delimited(b"\x12", token)
+            return self._state.headers.at(self._state.store.revision) + token_field
         login = InternalAuthenticateRequest(name=user, simple_token=new_token_secret())
         # Proposed by the member, not the caller, whose token may have expired.
         return await self._state.propose(entries.AUTHENTICATE, login)
@@ -143,7 +144,7 @@ class Credentials:
         """Replace the request's password with its hash, to keep it out of the WAL."""
         if self._state.has(AUTH_VALIDATION):
             check_change(request)
-        if self._state.usable_version < HASHED_PASSWORD.since:
+        if self._state.usable_version < HASHED_PASSWORD.since:  # older members hash it at apply
             return
         old_hash = b""
         if isinstance(request, AuthUserChangePasswordRequest):

@@ -33,7 +33,7 @@ class LeasesApi:
     def lease_grant(self, request: LeaseGrantRequest) -> Response:
         if not self._state.quota.within_quota(LEASE_BYTES):
             return self._state.quota.reject_no_space()
-        if request.ID == 0:
+        if request.ID == 0:  # the client leaves the choice to us: a positive int64
             request.ID = self._proposals.next_id() & (2**63 - 1)
         raw, applier = request.SerializeToString(), self._state.applier
         return self._propose(entries.LEASE_GRANT, raw, applier.lease_grant, request)
@@ -91,7 +91,7 @@ class LeasesApi:
                 await self._reads.wait_linearizable()
             return life
         except LeaseNotFoundError:
-            return LeaseTtl(0, -1)
+            return LeaseTtl(granted_s=0, remaining_s=-1)  # how etcd reports an unknown lease
 
     async def lease_ids(self) -> list[int]:
         """Return the lease IDs, by expiry on the leader and in arbitrary order on a follower."""

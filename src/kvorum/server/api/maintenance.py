@@ -76,7 +76,7 @@ class MaintenanceApi:
         await self._state.propose(entries.ALARM, AlarmRequest(action=AlarmRequest.GET))
         # Apply does not wait for the local WAL. An empty job ends after the writes before it.
         is_stored = asyncio.Event()
-        self._node.disk.submit(AppendJob((), None, False, is_stored.set))
+        self._node.disk.submit(AppendJob((), hard_state=None, must_sync=False, done=is_stored.set))
         try:
             async with asyncio.timeout(self._options.request_timeout_s):
                 await is_stored.wait()
@@ -94,7 +94,7 @@ class MaintenanceApi:
     async def snapshot(self) -> SnapshotSource:
         source = await self._snapshots.open_for_client()
         try:
-            self._access.check(SNAPSHOT, None)  # it has what was written while it was opened
+            self._access.check(SNAPSHOT, request=None)  # it has the writes made while it opened
         except WireError:
             await source.close()
             raise
@@ -135,9 +135,9 @@ class MaintenanceApi:
             if self._maintenance.damage.is_known and not self._node.is_only_voter():
                 raise damage_status()
             await self._reads.wait_linearizable()
-        self._state.store.index.count(b"\0", b"")
+        self._state.store.index.count(b"\0", b"")  # all keys
         with suppress(CorruptionError):  # a damaged member must stay live, and go on voting
-            self._state.backend.range(META, b"", None, 1)  # raises after a failed commit
+            self._state.backend.range(META, b"", None, limit=1)  # raises after a failed commit
 
     def is_serving(self) -> bool:
         stops = self._options.stop_grpc_service_on_defrag

@@ -17,7 +17,7 @@ from kvorum.server.replication.node import Node
 
 
 class PeerApi:
-    """Implements `PeerApiHandler`."""
+    """Implements `PeerApiHandler`. A method named `*_here` never forwards to another member."""
 
     def __init__(
         self,
@@ -42,8 +42,8 @@ class PeerApi:
         if self._state.auth.enabled:
             if callers.is_to_come(token):  # its login may not be applied here yet
                 await api.wait_linearizable()
-            api = callers.api(lambda: callers.caller(token, b""), token)
-            api.access.check(MEMBER_PROMOTE, None)
+            api = callers.api(lambda: callers.caller(token, common_name=b""), token)
+            api.access.check(MEMBER_PROMOTE, request=None)
         await api.member_promote(member_id)
 
     def downgrade_enabled(self) -> bool:
@@ -65,7 +65,7 @@ class PeerApi:
         return await self._leases.time_to_live(lease_id, with_keys=with_keys)
 
     def database(self, reason: DefragReason | None) -> DatabaseState:
-        own = self._maintenance.own_database
+        own = self._maintenance.own_database  # with a `reason`, it starts a defragmentation if due
         return own.state() if reason is None else own.begin(reason)
 
     def _check_is_leader(self) -> None:

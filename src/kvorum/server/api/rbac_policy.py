@@ -65,7 +65,7 @@ class LongCheck(Exception):
     """Raised by a rule whose check would block the event loop: use `Rule.check_in_steps`."""
 
 
-def _unchanged(error: WireError, _: Version) -> WireError:
+def _unchanged(error: WireError, _version: Version) -> WireError:
     return error
 
 
@@ -94,7 +94,7 @@ def rule_of(path: str) -> Rule:
 
 
 def _range(subject: Subject, request: Any) -> None:
-    if not isinstance(request, FastGet):
+    if not isinstance(request, FastGet):  # a plain read of one key is always well-formed
         checks.check_range(request, subject.rules)
     subject.authorizer.check_read(subject.key_user(), request.key, request.range_end)
 
@@ -115,9 +115,9 @@ def _delete_range(subject: Subject, request: Any) -> None:
 
 
 def _txn(subject: Subject, request: Any) -> None:
-    if not isinstance(request, FastTxn):
+    if not isinstance(request, FastTxn):  # a plain compare-and-put is always well-formed
         validate = partial(checks.check_txn, request, subject.rules, subject.options.max_txn_ops)
-        if validate(nested=False) == checks.UNCHECKED:
+        if validate(nested=False) == checks.UNCHECKED:  # it has nested transactions
             if _is_larger(request, checks.NESTED_INLINE_BYTES_MAX):
                 raise LongCheck
             validate()
@@ -178,26 +178,26 @@ def _writes_leader_key(subject: Subject, request: Any) -> None:
         subject.authorizer.check_write(subject.key_user(), request.leader.key)
 
 
-def _as_unknown(error: WireError, _: Version) -> WireError:
+def _as_unknown(error: WireError, _version: Version) -> WireError:
     return StatusError(Code.UNKNOWN, error.message)
 
 
 # Members, maintenance, users and roles.
 
 
-def _deny(_: Subject, __: Any) -> None:
+def _deny(_subject: Subject, _request: Any) -> None:
     raise PermissionDeniedError
 
 
-def _anyone(_: Subject, __: Any) -> None:
+def _anyone(_subject: Subject, _request: Any) -> None:
     return
 
 
-def _user(subject: Subject, _: Any) -> None:
+def _user(subject: Subject, _request: Any) -> None:
     subject.user()
 
 
-def _root(subject: Subject, _: Any) -> None:
+def _root(subject: Subject, _request: Any) -> None:
     subject.authorizer.check_admin(subject.auth_info())
 
 

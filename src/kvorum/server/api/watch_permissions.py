@@ -52,6 +52,7 @@ class WatchGuard:
         """Those of the account at the login; None for a login by certificate."""
 
     def __call__(self, request: WatchCreateRequest) -> str | None:
+        """Return why the watch is refused, or None if it is permitted."""
         refusal = self._access.watch_refusal(request)
         # Any change of a password ends its tokens, so a valid token is of the present password.
         if self._account is None and (user := self._access.user_name()):

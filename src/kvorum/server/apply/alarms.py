@@ -53,7 +53,7 @@ class Alarms:
     def active(self, kind: int = NONE) -> list[Alarm]:
         """Return the active alarms of a type (NONE: all), ordered by type and member."""
         return sorted(
-            (alarm for alarm in self._active if kind in {NONE, alarm[1]}),
+            ((member, active) for member, active in self._active if kind in {NONE, active}),
             key=lambda alarm: (alarm[1], alarm[0]),
         )
 

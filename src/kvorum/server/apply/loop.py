@@ -175,7 +175,7 @@ class ApplyLoop:
         except (WireError, DecodeError, ConfChangeError) as error:
             # Every member rejects it alike. Raft must still process it, as a no-op.
             refusal = error
-            state = self._conf_changed(ConfChange(change.id, change.type, 0))
+            state = self._conf_changed(ConfChange(change.id, change.type, 0))  # 0: no member
         else:
             self._cluster.apply(change)
         self._snapshotter.conf_state = state

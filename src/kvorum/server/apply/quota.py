@@ -111,7 +111,7 @@ class Quota:
     def _raised(self, future: asyncio.Future[bytes]) -> None:
         self._raising = None
         if not future.cancelled():
-            future.exception()
+            future.exception()  # retrieved, so that asyncio does not log it
 
 
 def put_cost(request: PutRequest | FastPut) -> int:

@@ -262,7 +262,7 @@ class State:
         """Delete a revoked lease's keys in one revision."""
         writer = self.store.begin()
         for key in keys:
-            writer.delete_range(key, None)
+            writer.delete_range(key, None)  # no range end: only this key
         writer.end()
 
     def has_long_work_for(self, client: object) -> bool:
@@ -278,7 +278,7 @@ class State:
 
     def _sync_watches(self) -> None:
         self._watch_scheduled = False
-        if self.hub.sync_round():
+        if self.hub.sync_round():  # some are still behind
             self._wake_watches()
 
     # Compactions.

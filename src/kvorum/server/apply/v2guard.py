@@ -37,7 +37,7 @@ class V2Guard:
         check_no_marker(self._snap_dir)
 
     def note_request(self, request: Request) -> None:
-        self._data.take(0, request)
+        self._data.take(index=0, request=request)  # the index matters only if requests are kept
         self._update_marker()
 
     def note_snapshot(self, data: bytes | None) -> None:

@@ -19,7 +19,7 @@ class Mutexes:
     async def lock(self, request: LockRequest) -> bytes:
         """Wait until the lock is acquired. Cancellation deletes the caller's key."""
         prefix = prefix_of(request.name)
-        entered = await self._sessions.enter(prefix, request.lease, b"")
+        entered = await self._sessions.enter(prefix, request.lease, value=b"")
         waited = await self._sessions.wait_first(prefix, entered)
         header = self._server.header() if waited else header_field(entered.header)
         return header + delimited(_KEY_TAG, entered.key)

@@ -38,7 +38,7 @@ async def observe(server: ConcurrencyClient, name: bytes) -> AsyncGenerator[byte
             header, kv = first
             header.revision = kv.mod_revision
         yield _response(header, kv)
-        reader = WatchReader(server, kv.key, b"", header.revision + 1)
+        reader = WatchReader(server, kv.key, range_end=b"", start_revision=header.revision + 1)
         try:
             deleted = False
             while not deleted:

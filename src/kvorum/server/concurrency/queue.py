@@ -250,4 +250,4 @@ def _add_keys(created: OrderedDict[bytes, int], encoded: bytes) -> int:
 
 def _resolve(turn: Turn, value: bool) -> None:
     if not turn.done():
-        turn.set_result(value)
+        turn.set_result(value)  # True: its key is the oldest; False: its key was deleted

@@ -78,7 +78,7 @@ class Sessions:
             lease = await self.grant()
         key = b"%b%x" % (prefix, lease)
         request = TxnRequest(
-            compare=[created_at(key, 0)],
+            compare=[created_at(key, revision=0)],
             success=[RequestOp(request_put=PutRequest(key=key, value=value, lease=lease))],
             failure=[RequestOp(request_range=RangeRequest(key=key))],
         )

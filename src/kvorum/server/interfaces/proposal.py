@@ -61,7 +61,6 @@ class Proposal:
                 waiter(self)
 
     def fail(self, error: BaseException) -> None:
-        """Complete with an error."""
         if not self.is_done:
             self.error = error
             end_all((self,))
@@ -75,7 +74,7 @@ class Proposal:
         """Return a Future of the response. Cancelling it cancels the proposal."""
         future: asyncio.Future[bytes] = asyncio.get_running_loop().create_future()
 
-        def settle(_: Proposal) -> None:
+        def settle(_proposal: Proposal) -> None:
             if future.done():
                 return
             if self.error is None:

@@ -120,7 +120,7 @@ class CorruptionChecker:
         Raises:
             UnavailableError: the linearizable read failed.
         """
-        first = await self._hash_here(0)
+        first = await self._hash_here(0)  # 0: at the current revision
         peers = await self._fetch_peer_hashes(first.revision)
         await self._wait_linearizable()
         again = await self._hash_here(0)

@@ -39,7 +39,7 @@ class DatabaseHash:
         """
         wanted = self._begun_count + 1
         async with self._turn:
-            if self._last[0] < wanted:
+            if self._last[0] < wanted:  # no hash that began after this call has ended
                 self._begun_count += 1
                 started_s = monotonic_s()
                 await self._wait_committed()

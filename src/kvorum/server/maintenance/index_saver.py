@@ -162,7 +162,7 @@ class IndexSaver:
                 store.backend.commit()
             while store.backend.settled_count < batch:  # noqa: ASYNC110 - the backend tells nobody
                 await asyncio.sleep(COMMIT_POLL_S)
-            if saving.is_void:
+            if saving.is_void:  # a snapshot or a compaction has taken its rows away
                 return
             await asyncio.to_thread(self._install, temporary)
         except (OSError, CommitFailedError, CorruptionError) as error:

@@ -65,6 +65,7 @@ class UnappliedLeaseChanges:
 
 
 def _changes_in(entry: Entry) -> list[tuple[int, _Change]]:
+    """Return the revoke or the checkpoints in an entry, each with its lease ID."""
     if entry.type != EntryType.NORMAL or not entry.data or entry.data.startswith(_KEY_REQUESTS):
         return []
     try:

@@ -148,7 +148,7 @@ class Scrubber:
         view = self._backend.open_view()
         # Not the loop's pool: without a free thread that raises, and may still take the step later.
         step = asyncio.wrap_future(start_call(scrub_step, view, bucket, start))
-        step.add_done_callback(lambda _: view.release())
+        step.add_done_callback(lambda _step: view.release())
         scrubbed = await asyncio.shield(step)
         for error in scrubbed.errors:
             self._damage.report(error)

@@ -37,7 +37,6 @@ class Connectivity:
         return since_s is not None and since_s <= limit_s
 
     def count_since(self, members: Iterable[Member], limit_s: float) -> int:
-        """Count the members that have been connected since `limit_s`."""
         return sum(self.since(member.id, limit_s) for member in members)
 
     def has_quorum_since(self, voters: list[Member], limit_s: float) -> bool:

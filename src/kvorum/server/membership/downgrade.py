@@ -102,7 +102,7 @@ class DowngradeManager:
                 raise NoInflightDowngradeError
             self._log.warn("failed to cancel downgrade", error=NoInflightDowngradeError.text)
         else:
-            await self._set(None)
+            await self._set(target=None)
         return self._shown(self._current())
 
     async def _checked(self, text: str) -> tuple[Version, Version]:
@@ -133,7 +133,7 @@ class DowngradeManager:
         return version.short if self._version >= REFUSED_PRECONDITION_SINCE else str(version)
 
     async def _set(self, target: Version | None) -> None:
-        # Stock ignores the version of a cancellation. Here it tells ours from a stock leader's.
+        # None cancels. Stock ignores the version then; here it tells ours from a stock leader's.
         version = target or self._cluster.downgrade_target or self._version
         request = DowngradeInfoSetRequest(enabled=target is not None, ver=str(version))
         await self._propose(entries.DOWNGRADE_INFO_SET, request)
@@ -171,6 +171,6 @@ class DowngradeManager:
                 return
         self._log.info("the cluster has been downgraded", cluster_version=str(target))
         try:
-            await self._set(None)
+            await self._set(target=None)
         except WireError as error:
             self._log.warn("failed to cancel downgrade", error=error)

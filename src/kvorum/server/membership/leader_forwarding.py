@@ -128,7 +128,6 @@ class LeaderForwarder:
         )
 
     def stop(self) -> None:
-        """Close the peer API client."""
         if self._queries is not None:
             self._queries.close()
 

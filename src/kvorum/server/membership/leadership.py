@@ -186,6 +186,7 @@ class Leadership:
             self._damage_transferee_id, self._damage_transfer_s = transferee.id, now_s
 
     def _start_transfer(self, transferee: Member | None, reason: str, **fields: str) -> bool:
+        """Return whether a transfer was started. `reason` and `fields` are for the log."""
         if transferee is None or self._node.is_transferring():
             return False
         self._log.warn(
@@ -246,4 +247,4 @@ class Leadership:
 
 
 def _noop() -> None:
-    """Do nothing."""
+    """Stand in for `on_leader_lost` until it is set."""

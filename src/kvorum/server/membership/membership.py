@@ -114,7 +114,7 @@ class ClusterMembership:
             before: the member before it.
             refusal: the error if it was rejected.
         """
-        if refusal is None and change.node_id:
+        if refusal is None and change.node_id:  # ID 0 is a no-op
             member = self._cluster.member(change.node_id)
             if member is None:
                 self._transport.remove_peer(change.node_id)

@@ -185,7 +185,7 @@ class Reconfiguration:
             before: the member before it.
             error: the error if it was rejected.
         """
-        if error is None and change.node_id:
+        if error is None and change.node_id:  # ID 0 is a no-op
             self._log_change(change, before)
         self._end(change.id, error)
 

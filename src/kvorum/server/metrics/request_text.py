@@ -56,7 +56,7 @@ def request_text(request: Any) -> str:
 
 
 def put_text(request: PutRequest) -> str:
-    return _with_size(request, "value")
+    return _with_size(request, hidden="value")
 
 
 def _lease_text(request: LeaseGrantRequest | LeaseRevokeRequest) -> str:
@@ -78,7 +78,7 @@ def txn_text(request: TxnRequest, budget: Iterator[int] | None = None) -> str:
 
 
 def _compare_text(compare: Compare) -> str:
-    return _with_size(compare, "value") if compare.HasField("value") else compact(compare)
+    return _with_size(compare, hidden="value") if compare.HasField("value") else compact(compare)
 
 
 def _operation_text(operation: RequestOp, budget: Iterator[int]) -> str:

@@ -40,7 +40,7 @@ class SlowRequests:
 
     def applied(self, took_s: float, data: bytes, response: bytes | BaseException) -> None:
         """Log a slow apply, with its response or error."""
-        self._log_slow(took_s, "", lambda: _entry_text(data), response, _size_text)
+        self._log_slow(took_s, "", lambda: _entry_text(data), response, _size_text)  # no prefix
 
     def read(
         self,

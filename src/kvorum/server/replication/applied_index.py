@@ -6,7 +6,7 @@ from operator import length_hint
 from kvorum.proto.raftpb import Entry
 
 
-def _ignore(_: int) -> None:
+def _ignore(_index: int) -> None:
     return
 
 

@@ -17,7 +17,7 @@ from kvorum.runtime.clock import monotonic_s
 from kvorum.server.interfaces.proposal import ApplyMethod, Proposal
 
 
-def _default_timeout(_: float) -> WireError:
+def _default_timeout(_deadline_s: float) -> WireError:
     return RequestTimeoutError()
 
 
@@ -106,6 +106,5 @@ class PendingTable:
             self.fail(data, error)
 
     def change_methods(self, change: Callable[[ApplyMethod], ApplyMethod]) -> None:
-        """Replace the apply method of every pending proposal."""
         for pending in self._by_data.values():
             pending.method = change(pending.method)

@@ -142,7 +142,8 @@ class ProposalQueue:
             if wait_ends is None:
                 is_awaited = self._pending.mark_sent(data, term)
             else:
-                is_awaited = wait_ends[0] == led_term and now_s < wait_ends[1]
+                forwarded_term, deadline_s = wait_ends
+                is_awaited = forwarded_term == led_term and now_s < deadline_s
             if is_awaited:
                 awaited.append(data)
                 room_bytes -= len(data)

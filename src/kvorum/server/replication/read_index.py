@@ -130,7 +130,7 @@ class Reads:
         Raises:
             UnavailableError: no leader responded in time.
         """
-        return completion_of(lambda: self.read(False, _empty_response, None))
+        return completion_of(lambda: self.read(False, _empty_response, None))  # not serializable
 
     def wait_caught_up(self) -> asyncio.Future[Any]:
         """Like `wait_linearizable`, but do not wait for a stalled disk."""
@@ -140,7 +140,7 @@ class Reads:
     def wait_read_index(self) -> asyncio.Future[Any]:
         """Wait until a quorum has confirmed a leader. Raises the errors of `read`."""
         read = _Confirmation(self, _empty_response, None, self._loop.create_future(), monotonic_s())
-        return self._start(read, None)
+        return self._start(read, None)  # no index yet: always ask a quorum
 
     def respond_at(self, index: int, read: _Read) -> None:
         """Serve a read once `index` has been applied."""
@@ -151,7 +151,6 @@ class Reads:
             self._behind.append((index, read))
 
     def expire(self, now_s: float) -> None:
-        """Time out the reads that have waited too long."""
         waiting = self._waiting
         while waiting and (
             waiting[0].future.done() or now_s - waiting[0].requested_s >= self._timeout_s
@@ -187,7 +186,7 @@ class Reads:
         for index, read in behind:
             self.respond_at(index, read)
 
-    def _on_applied(self, _: int) -> None:
+    def _on_applied(self, _index: int) -> None:
         if self._behind:
             self.serve_waiting()
 
@@ -215,5 +214,5 @@ class Reads:
             self._slow.read(ended_s - read.requested_s, request, response)
 
 
-def _empty_response(_: None) -> bytes:
+def _empty_response(_request: None) -> bytes:
     return b""

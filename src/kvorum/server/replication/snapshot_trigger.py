@@ -214,5 +214,5 @@ class SnapshotTrigger:
         if index - storage.first_index() < TRIM_ENTRIES:
             return
         if snapshot_index > storage.snapshot().metadata.index:
-            storage.create_snapshot(snapshot_index, self.conf_state, None)
+            storage.create_snapshot(snapshot_index, self.conf_state, None)  # no data: never saved
         storage.compact(index)

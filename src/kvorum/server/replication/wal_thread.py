@@ -96,7 +96,7 @@ class WalWriter:
             return self._last_barrier
         if not self._jobs_in_flight:
             return noop
-        job = AppendJob((), None, False, noop)  # a WalJob would split a group commit
+        job = AppendJob((), None, False, noop)  # empty; a WalJob would split a group commit
         job.written = written = threading.Event()
         self.submit(job)
 
@@ -122,9 +122,9 @@ class WalWriter:
     def stop(self, last_state: HardState | None) -> Awaitable[None]:
         """Finish the submitted jobs, write `last_state` and close the WAL."""
         if last_state is not None:
-            self.submit(AppendJob((), last_state, False, noop))
+            self.submit(AppendJob((), last_state, must_sync=False, done=noop))
         self._last_barrier = self.barrier()
-        self._queue.put(None)
+        self._queue.put(None)  # ends the thread
         return asyncio.to_thread(self._writer.join)
 
     def _run(self) -> None:
