@@ -61,7 +61,7 @@ class DatabaseFile(Protocol):
     def get(self, bucket: bytes, key: bytes) -> bytes | None: ...
 
     def last(self, bucket: bytes) -> Row | None:
-        """Return the row with the highest key."""
+        """Return the row with the highest key, or None without rows."""
         ...
 
     def check(self) -> list[str]:

@@ -230,6 +230,7 @@ class EtcdCluster:
         return is_auth_intact and len(members.members) == self._size and not alarms.alarms
 
     async def _find_leader(self, quorum: list[int], client: Client) -> int | None:
+        """Return the leader's number, or None unless all of `quorum` agree on one among them."""
         numbers, leaders = {}, set()
         for number in quorum:
             url = self.endpoints[number - 1]
@@ -274,7 +275,7 @@ class EtcdCluster:
 
     def _reserve_port(self) -> int:
         """Bind a port without listening: a member can use it, but it is not handed out."""
-        return int(self._stack.enter_context(_bind(0)).getsockname()[1])
+        return int(self._stack.enter_context(_bind(port=0)).getsockname()[1])
 
 
 def _bind(port: int) -> socket.socket:

@@ -54,7 +54,7 @@ class PeerNetwork:
         writer: asyncio.StreamWriter,
     ) -> None:
         peer = writer.get_extra_info("peername")
-        if peer is None or self._partition()(target, peer[1]):
+        if peer is None or self._partition()(target, peer[1]):  # `peer` is (host, port)
             # A refused peer would dial again at once, and each look-up takes milliseconds.
             task = asyncio.create_task(_discard(reader))
             self._unanswered.add(task)
@@ -92,7 +92,7 @@ def _connections_of(members: Sequence[LocalMember]) -> set[tuple[int, ...]]:
     return {
         tuple(int(address.partition(":")[2], 16) for address in row[1:3])
         for row in rows
-        if f"socket:[{row[9]}]" in files
+        if f"socket:[{row[9]}]" in files  # column 9 is the inode
     }
 
 

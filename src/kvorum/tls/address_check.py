@@ -35,7 +35,7 @@ async def _check_reverse(address: str, names: Sequence[str]) -> None:
     suffixes = tuple(name[1:] for name in names if name.startswith("*."))
     own_names = await asyncio.wrap_future(look_up_address(address))
     if not any(name in names or name.endswith(suffixes) for name in own_names):
-        raise PermissionError
+        raise PermissionError  # no match: `race` goes on to the other lookups
 
 
 async def _check_forward(address: str, name: str) -> None:

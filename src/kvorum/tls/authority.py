@@ -119,7 +119,7 @@ class Authority:
         Raises:
             ConfigError, OSError
         """
-        extensions: list[tuple[x509.ExtensionType, bool]] = [
+        extensions: list[tuple[x509.ExtensionType, bool]] = [  # each with its `critical` flag
             (x509.BasicConstraints(ca=False, path_length=None), True),
             (key_usage(signs=False), True),
             (x509.ExtendedKeyUsage(usage.value), False),
@@ -257,6 +257,7 @@ class Authority:
         return find_covered(named, current, self._history.copies(), dates)
 
     def _record(self, dates: Mapping[int, datetime]) -> None:
+        """Add the revocations that the history lacks to it, as one signed list."""
         recorded = _read_dates(self._history.crl_paths())
         if new := {serial: since for serial, since in dates.items() if serial not in recorded}:
             self._history.add_crl(self._signer.sign_crl(new))

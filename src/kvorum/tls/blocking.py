@@ -36,7 +36,7 @@ class TlsSocket:
 
     def _advance(self, data: bytes) -> bool:
         try:
-            return self._session.handshake(data)
+            return self._session.handshake(data)  # whether it is complete
         finally:
             with suppress(ConnectionError):  # the next read reports the cause
                 self._plain.sendall(self._session.take_output())
@@ -57,7 +57,7 @@ class _Reader(io.RawIOBase):
     def __init__(self, records: socket.SocketIO, session: Session) -> None:
         self._records = records
         self._session = session
-        self._plaintext, self._is_over = session.decrypt(b"")
+        self._plaintext, self._is_over = session.decrypt(b"")  # what came with the handshake
 
     def readable(self) -> bool:
         return True

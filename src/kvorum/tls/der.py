@@ -80,7 +80,7 @@ def split(data: bytes, limit: int | None = None) -> list[Element]:
 
 def sequence(data: bytes, limit: int | None = None) -> list[Element]:
     """Return the elements of the SEQUENCE in `data`, at most `limit`. Raises ValueError."""
-    ((tag, value),) = split(data, 1)
+    ((tag, value),) = split(data, limit=1)
     if tag != SEQUENCE:
         raise ValueError("a SEQUENCE is expected")
     return split(value, limit)
@@ -128,7 +128,7 @@ class Outline:
         fields = sequence(self.signed, _MAX_FIELDS)
         self.version = 1
         if fields and fields[0].tag == _VERSION:
-            (version,) = split(fields.pop(0).value, 1)
+            (version,) = split(fields.pop(0).value, limit=1)
             self.version += int.from_bytes(version.value)
         serial, inner_algorithm, issuer, validity, subject, key, *self._optional = fields
         if serial.tag != INTEGER or any(field.tag != SEQUENCE for field in fields[1:6]):
@@ -141,7 +141,7 @@ class Outline:
         oid, *parameters = split(algorithm.value, _MAX_FIELDS)
         self.algorithm, self.algorithm_parameters = dotted(oid), parameters
         self.issuer, self.subject, self.public_key = issuer.value, subject.value, key.encode()
-        self.valid_from, self.valid_until = map(_time, split(validity.value, 2))
+        self.valid_from, self.valid_until = map(_time, split(validity.value, limit=2))
 
 
 class Cert(Outline):

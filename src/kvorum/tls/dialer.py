@@ -8,7 +8,7 @@ from kvorum.tls.connection import TlsConnection
 lazy from kvorum.tls.session import Session
 
 Connect = Callable[[Callable[[], asyncio.Protocol]], Awaitable[tuple[asyncio.Transport, Any]]]
-"""`open_transport`, with its socket bound."""
+"""Connects a protocol, given its factory: `network.dialing.open_transport` with its socket."""
 
 
 class _Handshake(asyncio.Protocol):
@@ -22,7 +22,7 @@ class _Handshake(asyncio.Protocol):
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         self._socket = cast("asyncio.Transport", transport)
-        self.data_received(b"")
+        self.data_received(b"")  # sends the ClientHello
 
     def data_received(self, data: bytes) -> None:
         if self._socket is None or self.outcome.done():

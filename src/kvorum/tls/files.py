@@ -49,7 +49,7 @@ class KeyPair(NamedTuple):
             use_chain(context, self.chain)
             context.use_privatekey(self.key)
         except (SSL.Error, crypto.Error) as error:
-            reasons = ", ".join(reason for *_, reason in error.args[0])
+            reasons = ", ".join(reason for *_, reason in error.args[0])  # its error queue
             raise ConfigError(
                 f"{self.cert_file}: OpenSSL rejects it ({reasons}); reissue it"
             ) from None

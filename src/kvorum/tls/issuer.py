@@ -41,7 +41,7 @@ class Signer:
         """
         start = valid_from or datetime.now(UTC)
         end = min(start + length, self.cert.not_valid_after_utc - CLOCK_SKEW)
-        own = (self._identifier(), False)
+        own = (self._identifier(), False)  # not critical
         return _signed(subject, self.cert.subject, key, (start, end), [own, *extensions], self._key)
 
     def sign_crl(self, revoked: dict[int, datetime]) -> x509.CertificateRevocationList:

@@ -135,7 +135,7 @@ def _entries(crl: x509.CertificateRevocationList) -> list[CrlEntry]:
 
 
 def read_key(path: Path, *, any_label: bool = False) -> SigningKey:
-    """Load a private key. `any_label` is that of `read_private_key`.
+    """Load a private key. `any_label` accepts it under any PEM label.
 
     Raises:
         ConfigError, OSError
@@ -172,7 +172,6 @@ def read_public_key(path: Path) -> PublicKeyTypes:
 
 
 def write_key(path: Path, key: SigningKey) -> None:
-    """Write a private key with mode 0600."""
     pem = key.private_bytes(Encoding.PEM, PrivateFormat.PKCS8, NoEncryption())
     replace_file(path, pem, mode=KEY_MODE)
 

@@ -57,7 +57,7 @@ class Reloaded[T]:
 
     def now(self) -> T:
         """Return the latest value that could be built, reloading it if the files have changed."""
-        return self._current()[0]
+        return self._current()[0]  # without the error
 
     def valid(self) -> T | None:
         """Return the value of the files as they are now, or None while they are invalid."""
@@ -69,7 +69,7 @@ class Reloaded[T]:
             stamps = self._stat_files()
             if stamps != self._stamps:
                 self._renew(stamps)
-            return self._value, self._error
+            return self._value, self._error  # the error is "" while the files are valid
 
     def _renew(self, stamps: Stamps) -> None:
         """Rebuild the value if the contents differ. Until `_stamps` is set, each use comes here."""

@@ -46,7 +46,7 @@ def self_signed_pair(
     cert = sign_self(
         x509.Name([x509.NameAttribute(NameOID.ORGANIZATION_NAME, "etcd")]),
         key,
-        [
+        [  # each extension with its `critical` flag
             (x509.BasicConstraints(ca=True, path_length=None), True),
             (key_usage(signs=True), True),
             (x509.ExtendedKeyUsage(Usage.PEER.value), False),

@@ -52,8 +52,8 @@ def check_sent_keys(chain: Sequence[Outline]) -> None:
     """
     unusual = 0
     for cert in chain:
-        algorithm, key = sequence(cert.public_key, 2)
-        oid, *parameters = sequence(algorithm.encode(), 2)
+        algorithm, key = sequence(cert.public_key, limit=2)
+        oid, *parameters = sequence(algorithm.encode(), limit=2)
         kind, is_leaf = dotted(oid), cert is chain[0]
         if kind in _RSA_KEYS:
             _check_rsa_size(key.value[1:], is_leaf=is_leaf)
@@ -67,7 +67,7 @@ def check_sent_keys(chain: Sequence[Outline]) -> None:
 
 
 def _check_rsa_size(key: bytes, *, is_leaf: bool) -> None:
-    numbers = sequence(key, 2)
+    numbers = sequence(key, limit=2)
     if [tag for tag, _ in numbers] != [INTEGER, INTEGER]:
         raise ValueError("an RSA key is malformed")
     modulus_bits, exponent_bits = (int.from_bytes(value).bit_length() for _, value in numbers)
@@ -134,8 +134,8 @@ def has_signed(ca: Outline, cert: Outline) -> bool:
             key.verify(cert.signature, cert.signed)
             return cert.algorithm == _ED25519
         elif cert.algorithm == _PSS:
-            hash_field = split(cert.algorithm_parameters[0].value, 4)[0]
-            digest = _PSS_HASHES[dotted(sequence(hash_field.value, 2)[0])]
+            hash_field = split(cert.algorithm_parameters[0].value, limit=4)[0]
+            digest = _PSS_HASHES[dotted(sequence(hash_field.value, limit=2)[0])]
             pss = padding.PSS(padding.MGF1(digest), digest.digest_size)
             key.verify(cert.signature, cert.signed, pss, digest)
         else:

@@ -101,7 +101,7 @@ def _standin(path: Sequence[Cert], depth: int) -> crypto.X509:
     ):
         builder = builder.add_extension(_UNKNOWN, critical=True)
     try:
-        return crypto.X509.from_cryptography(builder.sign(_KEY, None))
+        return crypto.X509.from_cryptography(builder.sign(_KEY, algorithm=None))
     except crypto.Error:
         raise ValueError("malformed extension") from None
 

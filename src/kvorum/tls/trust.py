@@ -189,6 +189,7 @@ def _ancestors_by_issuer(chain: Sequence[Outline]) -> dict[bytes, list[Outline]]
 
 
 def _signer_problem(intermediate: Cert) -> str:
+    """Return why a certificate may not sign others, or "" if it may."""
     if not intermediate.is_ca:
         return "is invalid: invalid CA certificate"
     try:
@@ -222,6 +223,8 @@ def time_problem(cert: Outline, subject: str, now: datetime) -> str:
 
 
 def _rejection(path: list[Cert], usage: str, now: datetime) -> RejectedError | None:
+    """Return why a path of valid signatures, leaf first, is rejected; None if it is valid."""
+
     def called(cert: Cert) -> str:
         return "it" if cert is path[0] else f"the CA {quoted_name(cert.subject)}"
 

@@ -63,7 +63,7 @@ class SegmentPipeline:
 
     def _prepare(self) -> None:
         # A leftover may belong to another user. If it cannot be deleted, take the next name.
-        paths = (self._directory / f"{number}.tmp" for number in count(self._count % 2, 2))
+        paths = (self._directory / f"{number}.tmp" for number in count(self._count % 2, step=2))
         path = next(path for path in paths if not os.path.lexists(path) or discard(path))
         self._count += 1
         fd = open_locked(path, create=True)

@@ -258,7 +258,7 @@ def read_wal(directory: Path, start: WalSnapshot) -> WalContents:
     Raises:
         CorruptionError: the WAL is corrupt, or lacks `start`.
     """
-    return _confirmed(lambda: read_to_end(directory, start)[0].contents)
+    return _confirmed(lambda: read_to_end(directory, start)[0].contents)  # of the collector
 
 
 def read_wal_outline(directory: Path, start: WalSnapshot) -> WalContents:
@@ -293,7 +293,7 @@ def read_metadata(directory: Path) -> bytes:
                 raise DecodeError(UNEXPECTED_EOF)
             length, padding = frame_sizes(LENGTH.unpack(frame)[0])
             record = file.read(min(length + padding, METADATA_BYTES_MAX))[:length]
-    return parse_record(record)[2]
+    return parse_record(record)[2]  # its data, after its type and CRC
 
 
 def _confirmed[T](read: Callable[[], T]) -> T:

@@ -173,7 +173,6 @@ def reserve(fd: int, start: int, stop: int) -> None:
 
 
 def write_all(fd: int, data: bytes | memoryview, offset: int) -> None:
-    """Call `pwrite` until everything is written."""
     written = os.pwrite(fd, data, offset)
     while written < len(data):
         data = memoryview(data)[written:]

@@ -117,7 +117,7 @@ class SnapshotFiles:
         return read_snapshot(names[-1]) if names else None
 
     def indexes(self) -> list[int]:
-        """Return the indexes in the files' names, newest first."""
+        """Return the indexes in the files' names (TERM-INDEX, 16 digits each), newest first."""
         return sorted((int(path.stem[17:], 16) for path in self._names()), reverse=True)
 
     def purge(self, max_snapshots: int = MAX_SNAPSHOTS) -> list[Path]:

@@ -113,7 +113,7 @@ def _declared_length(data: Data, start: int) -> int | None:
     if match is None or (match.end() > edge and not any(data[edge : edge + SECTOR_BYTES])):
         return None
     length = 0
-    for digit in reversed(match[2]):
+    for digit in reversed(match[2]):  # the varint of the data's length
         length = length << 7 | digit & 0x7F
     return match.end() - start + length
 

@@ -112,7 +112,7 @@ class Wal:
         if os.path.lexists(directory) and not is_directory(directory):
             raise ConfigError(f"{directory} is neither a directory nor a link to one")
         directory.mkdir(mode=files.DIRECTORY_MODE, parents=True, exist_ok=True)
-        encoder = Encoder(0)
+        encoder = Encoder(crc=0)
         head = crc_frame(0) + encoder.record(METADATA, metadata)
         head += encoder.record(SNAPSHOT, WalSnapshot().encode())
         building = directory / "first.tmp"
@@ -127,17 +127,17 @@ class Wal:
             files.write_all(fd, head, 0)
             if fsync:
                 os.fsync(fd)
-            building.rename(Segment.named(directory, 0, 0).path)
+            building.rename(Segment.named(directory, sequence=0, first_index=0).path)
             if fsync:
                 fsync_directory(directory)
                 fsync_directory(directory.parent)
-            pin(Segment.named(directory, 0, 0).path, fd)
+            pin(Segment.named(directory, sequence=0, first_index=0).path, fd)
         except BaseException:
             os.close(fd)
             raise
         return cls(
             directory,
-            [(Segment.named(directory, 0, 0), fd)],
+            [(Segment.named(directory, sequence=0, first_index=0), fd)],
             offset=len(head),
             crc=encoder.crc,
             metadata=metadata,
@@ -298,7 +298,7 @@ class Wal:
         """Unlock the segments that a restart from a snapshot at `index` does not need."""
         with self._locked_guard:
             while len(self._locked) > 1 and self._locked[1][0].first_index < index:
-                os.close(self._locked.pop(0)[1])
+                os.close(self._locked.pop(0)[1])  # closing its descriptor unlocks it
 
     def purge(self, max_wals: int = MAX_WALS) -> list[Path]:
         """Delete the oldest unlocked segments beyond `max_wals` (0 keeps all), and return them."""

@@ -110,7 +110,7 @@ class FairSemaphore:
             last.set_exception(TooManyRequestsError())
 
     def _release(self) -> None:
-        """Hand the slot to the next waiter."""
+        """Hand the slot to the next user's oldest waiter, or free it if nobody waits."""
         while self._waiting:
             user, turns = next(iter(self._waiting.items()))
             self._waiting.move_to_end(user)

@@ -144,6 +144,7 @@ class RangeReader:
         return response
 
     def _txn_inline(self, request: TxnRequest) -> bytes | None:
+        """Return the encoded response, or None if it is too much work and needs a long read."""
         store = self._store
         if _reads_few_single_keys(request):
             try:

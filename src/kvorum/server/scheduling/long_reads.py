@@ -111,7 +111,7 @@ class LongRead:
 
 
 async def await_response(response: Any, *, streamed: bool = False) -> bytes | LongResponse:
-    """Resolve a `ReadResponse`, or another awaitable of one. The caller releases the result."""
+    """Resolve bytes, a `LongRead`, or an awaitable of either. The caller releases the result."""
     future = None
     try:
         result = response if isinstance(response, bytes | LongRead) else await response
@@ -264,7 +264,7 @@ class LongReads:
 
     def _left(self, job: _Job, future: asyncio.Future[LongResponse]) -> None:
         if job.waiters.pop(future, None) is not None and not job.waiters:
-            self._remove(job)
+            self._remove(job)  # its last waiter was cancelled or denied
             self._wake()
 
     def _enter_lane(self, job: _Job, client: Hashable) -> None:
@@ -407,12 +407,12 @@ class LongReads:
     def _schedule(self, lane: _Lane) -> None:
         if lane not in self._scheduled:
             self._scheduled.add(lane)
-            call_in_turn(partial(self._turn, lane), lane[0])
+            call_in_turn(partial(self._turn, lane), lane[0])  # in the time of the lane's client
 
     def _turn(self, lane: _Lane) -> None:
         """Step the lane's next job that has room, then bound the memory of jobs without a slot."""
         self._scheduled.remove(lane)
-        jobs = self._lanes[lane[1]].get(lane[0])
+        jobs = self._lanes[lane[1]].get(lane[0])  # by stage, then by client
         if jobs is None:
             return
         # Starting jobs all have the same room, so it is enough to try as many as there are slots.
@@ -457,7 +457,7 @@ class LongReads:
                 self._wake()
 
     def _begin(self, job: _Job) -> bool:
-        """Check each waiter's permission, and begin the read unless none is left."""
+        """Check each waiter's permission, and begin the read. Returns False if none is left."""
         self._discard_progress(job)
         if self._joinable.get(job.name) is job:
             del self._joinable[job.name]

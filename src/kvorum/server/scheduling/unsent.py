@@ -65,7 +65,7 @@ class UnsentResponses:
     def release(self, body: ResponseBody, payer: Hashable) -> None:
         """Remove one receiver. The last one closes the body."""
         shared = self._shared[body]
-        self._charge(shared, payer, -1)
+        self._charge(shared, payer, -1)  # refunds one receiver
         shared.payers[payer] -= 1
         shared.receivers -= 1
         if shared.receivers:
@@ -87,6 +87,7 @@ class UnsentResponses:
                 self._charge_all(oldest, 1)
 
     def _charge_all(self, shared: _Shared, sign: int) -> None:
+        """Charge (`sign` 1) or refund (-1) a body and all of its receivers."""
         self.held_bytes += sign * shared.body.held_bytes
         for payer, receivers in shared.payers.items():
             self._charge(shared, payer, sign * receivers)

@@ -89,7 +89,7 @@ def _complete(received: Backend, snapshot: Snapshot) -> None:
     received.put(META, CONF_STATE, encode_conf_state(metadata.conf_state))
     received.put(META, CONSISTENT_INDEX, encode_u64(metadata.index))
     received.put(META, TERM, encode_u64(metadata.term))
-    if received.get(META, STORAGE_VERSION) is None and snapshot.data is not None:
+    if received.get(META, STORAGE_VERSION) is None and snapshot.data is not None:  # before 3.6
         Cluster(0, MembershipStore(received)).replace_with(v2store.decode(snapshot.data))
     received.set_stamp(b"")  # no saved key index matches it; see `maintenance.index_saver`
 

@@ -154,7 +154,7 @@ class SnapshotSource:
         return data
 
     async def _failure(self) -> WireError:
-        """Return the error for a worker that exited early."""
+        """Return why the stream ended early: a slow reader, a stop, or a failed worker."""
         if self._too_slow:
             return StatusError(
                 Code.DEADLINE_EXCEEDED,

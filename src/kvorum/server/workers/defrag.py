@@ -31,7 +31,7 @@ def _copy(source: BoltFile, arguments: list[str]) -> None:
 
 def _rows(source: BoltFile, bucket: Bucket) -> Iterator[PackedRows]:
     """Yield a bucket's rows, as long as the member wants the result."""
-    check = watch_input()
+    check = watch_input()  # it raises once the member has closed our stdin
     for rows in source.packed_rows(bucket.name):
         check()
         yield rows

@@ -43,7 +43,7 @@ def main(arguments: list[str]) -> int:
 
 
 def _write_snapshot(source: BoltFile, arguments: list[str]) -> None:
-    stream = SnapshotStream(source, tick=watch_input())
+    stream = SnapshotStream(source, tick=watch_input())  # aborts if the member closes stdin
     _write_head(source, stream.size_bytes)
     for chunk in stream.chunks() if Format(arguments[0]) is Format.SNAPSHOT else stream.database():
         _write_all(chunk)

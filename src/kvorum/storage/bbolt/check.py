@@ -41,7 +41,7 @@ def check_file(pages: Pages, meta: Meta) -> list[str]:
     check = _Check(pages)
     if meta.freelist != NO_FREELIST:
         check.freelist(meta.freelist)
-    for name, value in check.tree(meta.root, BUCKET_FLAG, b""):
+    for name, value in check.tree(meta.root, BUCKET_FLAG, bucket=b""):
         check.bucket(meta.root, name, value)
     if meta.freelist != NO_FREELIST:
         check.unreachable()
@@ -97,13 +97,13 @@ class _Check:
         except BadPage as bad:
             self._report(bad.page_id, bad.reason)
             return
-        if page_id:
-            self.tree(page_id, 0, name)
+        if page_id:  # 0: it is inline, and has no pages
+            self.tree(page_id, element_flag=0, bucket=name)
 
     def tree(self, root: int, element_flag: int, bucket: bytes) -> list[tuple[bytes, bytes]]:
         """Check a tree. Returns its rows if they are buckets, which are few."""
         bucket_rows: list[tuple[bytes, bytes]] = []
-        stack: list[Place] = [(root, b"", None, 0)]
+        stack: list[Place] = [(root, b"", None, 0)]  # no key bounds, and depth 0
         while stack:
             page_id, low, high, _ = place = stack.pop()
             if page_id >= FIRST_DATA_PAGE and self._states[page_id : page_id + 1] == _MET:

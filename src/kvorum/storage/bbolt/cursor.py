@@ -159,7 +159,7 @@ class Cursor:
 
     def _read_leaf_of(self, key: bytes) -> Page:
         """Return the leaf of a key, with the checks of every other reader. Raises BadPage."""
-        return next(leaves_from(self._pages, self._root, key))[1]
+        return next(leaves_from(self._pages, self._root, key))[1]  # without its page ID
 
     def _is_gap_sound(self, key: bytes, place: int) -> bool:
         """Return whether the rows on both sides of an absent key's place match their checksums."""
@@ -172,7 +172,7 @@ class Cursor:
     def _find_among_all(self, key: bytes) -> bytes:
         """Find a sound row although a damaged one has misled the search, or raise BadPage."""
         page = self._read_leaf_of(key)
-        for place in range(page[3] if self._table else 0):
+        for place in range(page[3] if self._table else 0):  # `page[3]` is its row count
             if (row := checked_row(page, place)) is not None and row[0] == key:
                 return row[1]
         raise bad_row(self._leaf, (key, b""))

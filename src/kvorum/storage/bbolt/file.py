@@ -161,7 +161,7 @@ class BoltFile:
         buckets: dict[bytes, _Bucket] = {}
         root = self.meta.root
         try:
-            for rows in walk(self._pages, root, b"", self._owners, _ROOT_OWNER, None):
+            for rows in walk(self._pages, root, b"", self._owners, _ROOT_OWNER, bucket=None):
                 for name, value in rows:
                     page_id, inline = bucket_of(root, name, value)
                     owner = _ROOT_OWNER + 1 + len(buckets)
@@ -202,7 +202,7 @@ def read_metas(path: Path, fd: int) -> list[Meta | str]:
     If the first is corrupt the page size is unknown, so the second is searched at every possible
     one.
     """
-    first = _read_meta(path, fd, 0)
+    first = _read_meta(path, fd, page_at=0)
     if isinstance(first, Meta):
         return [first, _read_meta(path, fd, first.page_size)]
     for size in _PAGE_SIZES:

@@ -174,12 +174,11 @@ def _stamped(meta: bytes, stamp: bytes) -> bytes:
 def _stamp_of(data: bytes) -> bytes | None:
     if len(data) < STAMPED_META_BYTES:
         return None
-    stamp: bytes = _STAMP.unpack_from(data, META_BYTES)[1]
+    stamp: bytes = _STAMP.unpack_from(data, META_BYTES)[1]  # between its magic and its CRC
     return stamp if data.startswith(_stamped(data[:META_BYTES], stamp)) else None
 
 
 def has_magic(data: bytes) -> bool:
-    """Return whether `data` starts with bbolt's magic number."""
     return data[: len(_MAGIC_BYTES)] == _MAGIC_BYTES
 
 

@@ -80,11 +80,11 @@ class TreeLoader:
 
     def load(self, root: int) -> Generator[None, None, Node]:
         """Return the tree at page `root`. Raises BadPage."""
-        nodes = yield from self._load([(root, b"", None, 0)])
+        nodes = yield from self._load([(root, b"", None, 0)])  # no key bounds, and depth 0
         return nodes[0]
 
     def _load(self, places: list[Place]) -> Generator[None, None, list[Node]]:
-        """Return sibling nodes."""
+        """Load the subtree at each of the sibling `places`, and return their top nodes."""
         nodes: list[Node] = []
         for place in places:
             page_id, low, high, depth = place
@@ -97,7 +97,7 @@ class TreeLoader:
                 continue
             self._load_leaf(page_id, page, depth)
             nodes.append(page_id)
-            self._step_bytes += page[2] - page[1]
+            self._step_bytes += page[2] - page[1]  # the run's end minus its start
             if self._step_bytes >= STEP_BYTES:
                 self._step_bytes = 0
                 yield

@@ -34,7 +34,6 @@ class PackedRows:
         return self.joined[0][: self.key_sizes[0]]
 
     def add_part(self, other: PackedRows, start: int, end: int) -> None:
-        """Append some of the rows of `other`."""
         self.joined += other.joined[start:end]
         self.key_sizes += other.key_sizes[start:end]
         self.checksums += other.checksums[start:end]
@@ -42,7 +41,7 @@ class PackedRows:
     def add_leaf(self, page_id: int, page: Page, bucket: bytes) -> None:
         """Append the rows of a leaf. Raises BadPage unless all are sound."""
         if not self._add_sound_leaf(page_id, page):  # it has no checksums, or this raises why
-            self._add_rows(leaf_rows(page_id, page, 0, bucket))
+            self._add_rows(leaf_rows(page_id, page, element_flag=0, bucket=bucket))
 
     def _add_rows(self, rows: Iterable[Row]) -> None:
         for key, value in rows:

@@ -105,11 +105,11 @@ class Salvage:
 def _leaf_items(page_id: int, page: Page, bucket: bytes, *, names_losses: bool) -> list[Row | Loss]:
     """Return a leaf's sound rows and its losses. `names_losses` tries to mend a damaged row."""
     with suppress(BadPage):
-        return [*leaf_rows(page_id, page, 0, bucket)]
+        return [*leaf_rows(page_id, page, element_flag=0, bucket=bucket)]
     if (written := _as_written(page)) is not None:
         return [*_rows_before_surgery(page[3], written, bucket), Loss()]
     if not has_checksums(page):
-        rows = parse_leaf(page_id, page, 0)
+        rows = parse_leaf(page_id, page, element_flag=0)
         damaged = damaged_places(page, rows, bucket)
         return [Loss(row) if place in damaged else row for place, row in enumerate(rows)]
     # `page[3]` is the count. If it is 0 or too large for the run, no row can be found.
@@ -126,8 +126,8 @@ def _leaf_items(page_id: int, page: Page, bucket: bytes, *, names_losses: bool) 
 def _as_written(page: Page) -> Page | None:
     """Return a leaf with its former count, if that was lowered, as `bbolt surgery` does."""
     data, base, end, count, run = page
-    first = read_leaf_start(data, base)[4]
-    # The first `pos` implies the count: try a leaf without checksums, and one with them.
+    first = read_leaf_start(data, base)[4]  # the `pos` of its first key
+    # That implies the count: try a leaf without checksums, and one with them.
     for written, rest in (divmod(first, ELEMENT_BYTES), divmod(first - OVERFLOW_BYTES, ROW_BYTES)):
         if not rest and written > count and base + HEADER_BYTES + first <= end:
             return data, base, end, written, run
@@ -150,6 +150,7 @@ def _rows_before_surgery(count: int, written: Page, bucket: bytes) -> list[Row |
 
 
 def _loss_of(row: Row | None, checksum: int) -> Loss:
+    """Return the loss of a row: the exact row, if one flipped bit explains its `checksum`."""
     if row is not None:
         size = len(row[0])
         for data in _with_one_bit_flipped(b"".join(row), NAME_BYTES_MAX):

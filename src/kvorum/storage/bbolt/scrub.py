@@ -49,7 +49,7 @@ def scrub_step(view: View, bucket: Bucket, start: bytes) -> Scrubbed:
     with closing(DirectFile(view.path, view.fd)) as file:
         step = _Step(file, Pages(view.path, file.read, view.meta), bucket.name, view.meta.root)
         if bucket is BUCKETS[0] and not start:
-            step.check(view.meta.root, b"", None)  # the list of buckets is in no bucket's tree
+            step.check(view.meta.root, low=b"", high=None)  # the list of buckets is in no bucket
         leaves_count = 0
         for node, low, high in nodes_from(view.roots[bucket.index], start):
             if leaves_count and (
@@ -76,7 +76,7 @@ class _Step:
         errors_count = len(errors)
         try:
             kind, page = self._pages.read(page_id, low, high)
-            self.checked_bytes += page[2] - page[1]
+            self.checked_bytes += page[2] - page[1]  # the run's end minus its start
             if isinstance(node, Branch):
                 _check_branch(node, kind, page)
             elif page_id != self._root_id:
@@ -93,13 +93,13 @@ class _Step:
     def _check_leaf(self, page_id: int, kind: int, page: Page) -> None:
         if kind == BRANCH:
             raise BadPage(page_id, "invalid type: branch")
-        rows = parse_leaf(page_id, page, 0)
+        rows = parse_leaf(page_id, page, element_flag=0)
         damaged = damaged_places(page, rows, self._bucket)
         for place in damaged:
             bad = bad_row(page_id, rows[place])
             self.found.errors.append(self._pages.damaged(bad, self._bucket))
         if not (damaged or has_checksums(page)):
-            self.found.unchecked.append((rows[0][0], page[2] - page[1]))
+            self.found.unchecked.append((rows[0][0], page[2] - page[1]))  # first key, size
 
     def _compare_with_cache(self, page_id: int, page: Page) -> None:
         data, base, end, _, _ = page

@@ -85,7 +85,7 @@ def _walk_leaves(
     met = bytearray(pages.high_water)
     leaves: list[tuple[int, Page]] = []
     room_bytes, end_s = BATCH_BYTES, read_deadline_s()
-    stack: list[Place] = [(root, b"", None, 0)]
+    stack: list[Place] = [(root, b"", None, 0)]  # no key bounds, and depth 0
     while stack:
         page_id, low, high, _ = place = stack.pop()
         if page_id < len(met) and met[page_id]:  # before its bounds, which it then fails as well
@@ -116,12 +116,12 @@ def _children_from(place: Place, page: Page, start: bytes) -> list[Place]:
 
 
 def find(pages: Pages, root: int, key: bytes, bucket: bytes) -> bytes | None:
-    place: Place = root, b"", None, 0
+    place: Place = root, b"", None, 0  # no key bounds, and depth 0
     while True:
         page_id, low, high, _ = place
         kind, page = pages.read(page_id, low, high)
         if kind != BRANCH:
-            return find_in(leaf_rows(page_id, page, 0, bucket), key)
+            return find_in(leaf_rows(page_id, page, element_flag=0, bucket=bucket), key)
         place = _children_from(place, page, key)[0]
 
 
@@ -132,9 +132,9 @@ def find_in(rows: list[Row], key: bytes) -> bytes | None:
 
 
 def last_row(pages: Pages, root: int, bucket: bytes) -> Row | None:
-    """Return the row with the highest key."""
+    """Return the row with the highest key, or None if the bucket is empty."""
     met = bytearray(pages.high_water)
-    stack: list[Place] = [(root, b"", None, 0)]
+    stack: list[Place] = [(root, b"", None, 0)]  # no key bounds, and depth 0
     while stack:
         page_id, low, high, _ = place = stack.pop()
         kind, page = pages.read(page_id, low, high)
@@ -144,6 +144,6 @@ def last_row(pages: Pages, root: int, bucket: bytes) -> Row | None:
         if kind == BRANCH:
             stack += _children_from(place, page, b"")  # the last is next; others if it is empty
             continue
-        if rows := leaf_rows(page_id, page, 0, bucket):
+        if rows := leaf_rows(page_id, page, element_flag=0, bucket=bucket):
             return rows[-1]
     return None

@@ -64,7 +64,7 @@ def is_lmdb(path: Path) -> bool:
     if bbolt_format.has_magic(head[bbolt_format.HEADER_BYTES :]):
         return False
     places = (0, *(PAGE_BYTES_MIN << shift for shift in range(8)))
-    return has_magic(head, 3) or any(has_magic(head[place:], 1) for place in places)
+    return has_magic(head, 3) or any(has_magic(head[at:], 1) for at in places)  # formats 3 and 1
 
 
 class LmdbFile:
@@ -156,7 +156,7 @@ class LmdbFile:
         problems: list[str] = []
         for bucket, table in self._tables.items():
             try:
-                for rows in self._stored_rows(table, b""):
+                for rows in self._stored_rows(table, start=b""):
                     problems += _problems_of(bucket, rows)
                     if len(problems) >= PROBLEMS_MAX:
                         return problems[:PROBLEMS_MAX]
@@ -182,10 +182,10 @@ class LmdbFile:
             previous = rows[-1][0]
             for stored, raw in rows:
                 name = stored.removesuffix(b"\0")  # format 3 has it
-                if (name, raw) == (KEY.name, MARKER):
+                if (name, raw) == (KEY.name, MARKER):  # values are in parts; see `split_values`
                     is_split = True
                 else:
-                    tables[name] = pages.table(raw, number, 0)
+                    tables[name] = pages.table(raw, number, offset=0)
         self._long_table = tables.pop(LONG_KEYS_TABLE, None)
         self._tail_tables = []
         if is_split:
@@ -202,7 +202,7 @@ class LmdbFile:
         found: dict[int, list[Row]] = {}
         if self._long_table is None:
             return found
-        for stored, value in chain.from_iterable(self._stored_rows(self._long_table, b"")):
+        for stored, value in chain.from_iterable(self._stored_rows(self._long_table, start=b"")):
             end = 4 + int.from_bytes(value[:4], "big")
             key, rest = value[4:end], value[end:]
             if stored[0] >= len(BUCKETS) or not key or end > len(value):

@@ -113,13 +113,13 @@ class Pages:
     # Meta pages.
 
     def _read_metas(self) -> None:
-        size, table, pages_count, transaction = self._meta(0, 0)
+        size, table, pages_count, transaction = self._meta(number=0, offset=0)
         if size & (size - 1) or not PAGE_BYTES_MIN <= size <= PAGE_BYTES_MAX:
             self.damaged(HEAD_BYTES, f"pages of {size} bytes")
-        other = self._meta(1, size)
+        other = self._meta(number=1, offset=size)
         if other[0] != size:
             self.damaged(size, f"pages of {other[0]} bytes, but page 0 says {size}")
-        if other[3] > transaction:
+        if other[3] > transaction:  # page 1 is the newer
             _, table, pages_count, _ = other
         self.page_bytes = size
         self.pages_count = pages_count
@@ -127,7 +127,7 @@ class Pages:
         if pages_count < META_PAGES:
             self.damaged(HEAD_BYTES, f"{pages_count} pages")
         self.present_count = min(pages_count, self._length // size)
-        self.main = self.table(table, 0, META_PAGES)
+        self.main = self.table(table, page=0, offset=META_PAGES)
 
     def _meta(self, number: int, offset: int) -> tuple[int, bytes, int, int]:
         """Return a meta page's page size, main table, page count and transaction ID."""
@@ -260,12 +260,12 @@ class Pages:
             yield from self._leaves(pages[at], depth - 1, start if at == first else b"")
 
     def last_leaf(self, table: Table) -> int | None:
-        """Return the number of the last leaf page."""
+        """Return the number of the last leaf page, or None for an empty table."""
         if not table.depth:
             return None
         number = table.root
         for _ in range(table.depth - 1):
-            number = self.children(number)[1][-1]
+            number = self.children(number)[1][-1]  # its last child page
         return number
 
 
@@ -282,7 +282,7 @@ class ForwardCursor:
     def get(self, key: bytes) -> bytes | None:
         if self._leaves is None:
             self._leaves = self._pages.leaves(self.table, key)
-        while key > self._last and (number := next(self._leaves, 0)):
+        while key > self._last and (number := next(self._leaves, 0)):  # 0: no leaf is left
             rows = self._pages.leaf(number, self._last)
             self._rows, self._last = dict(rows), rows[-1][0]
         value = self._rows.get(key)
