@@ -151,7 +151,7 @@ class Supervisor:
 
     async def _check_resolves(self, ordinal: int, url: str) -> None:
         try:
-            await asyncio.to_thread(resolve, urlsplit(url).hostname or "", port=0)
+            await asyncio.to_thread(resolve, urlsplit(url).hostname or "", 0)  # any port
         except OSError:
             raise OperationError(
                 f"the peer URL {url} does not resolve. If its domain is wrong, the Pod "
