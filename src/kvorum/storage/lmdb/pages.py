@@ -127,7 +127,7 @@ class Pages:
         if pages_count < META_PAGES:
             self.damaged(HEAD_BYTES, f"{pages_count} pages")
         self.present_count = min(pages_count, self._length // size)
-        self.main = self.table(table, page=0, offset=META_PAGES)
+        self.main = self.table(table, page=0, offset=HEAD_BYTES)
 
     def _meta(self, number: int, offset: int) -> tuple[int, bytes, int, int]:
         """Return a meta page's page size, main table, page count and transaction ID."""
