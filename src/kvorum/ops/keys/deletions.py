@@ -101,7 +101,10 @@ async def is_soon_after(history: History, earlier: int, later: int) -> bool:
 
 
 async def group_deletions(history: History, deletions: Iterable[Deletion]) -> list[list[Deletion]]:
-    """Return the bursts in each namespace, outside all, and in each first part of plain keys."""
+    """Group the deletions into bursts, each in one place.
+
+    A Kubernetes object's place is its namespace, if any. Another key's is its first part: `/app/`.
+    """
     bursts: list[list[Deletion]] = []
     latest: dict[tuple[bool, bytes, bytes], list[Deletion]] = {}
     for one in (one for one in deletions if not one.is_churn):
@@ -109,7 +112,7 @@ async def group_deletions(history: History, deletions: Iterable[Deletion]) -> li
         burst = latest.get(place)
         if burst and (one.is_object or await history.time_of(one.revision)):
             is_joined = await is_soon_after(history, burst[-1].revision, one.began)
-        else:  # nobody may ever compact the history of plain keys
+        else:  # without Kubernetes' compactions the history has any age, so only neighbors join
             is_joined = bool(burst and one.revision - burst[-1].revision <= 1)
         if not is_joined:
             bursts.append([])

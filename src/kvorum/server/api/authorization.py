@@ -156,8 +156,9 @@ class CallerAccess:
         user, revision, is_known, has_certificate = self._caller()
         if not is_known and self.auth.enabled:  # with auth disabled, an ended token is ignored
             raise InvalidAuthTokenError
-        if not (user or has_certificate):
+        if not (user or has_certificate):  # as in stock, a certificate without a CN logs in too
             return ANONYMOUS
+        # Only a JWT brings its own auth revision.
         identity = user, self.auth.revision if revision is None else revision
         if identity != self._auth_info:
             self._auth_info = AuthInfo(*identity)
