@@ -315,7 +315,7 @@ class WatchStream:
                     await self._outgoing.wait()
 
     async def _tick(self, stream: _Stream) -> None:
-        """Request progress for idle watches. Return, to reconnect, if no leader was asked for."""
+        """Advance idle watches. Return, to reconnect, if the member may be silently cut off."""
         transport, progress = self._transport, self._progress
         while True:
             await asyncio.sleep(transport.options.watch_progress_interval_s)

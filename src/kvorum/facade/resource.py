@@ -31,7 +31,7 @@ class Interrupts:
 
     @asynccontextmanager
     async def scope(self, delay_s: float = 0.0) -> AsyncIterator[None]:
-        """Cancel the block `delay_s` after a `fire`. One before the block has no effect on it."""
+        """Cancel the block `delay_s` after a `fire`. Check for an earlier one inside the block."""
         limit = asyncio.timeout(None)
         try:
             async with limit:

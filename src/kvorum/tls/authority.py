@@ -206,7 +206,7 @@ class Authority:
         dates = _read_dates(self._history.crl_paths())
         for path in sorted(self.directory.glob("*.crl")):
             for serial, issuer, since in read_crl(path):
-                # A long serial number is random, so it cannot mean another CA's certificate.
+                # A long serial number is random, so under any CA it means the same certificate.
                 if issuer == name or (path == self.crl_path and serial >= RANDOM_SERIAL_MIN):
                     dates.setdefault(serial, since)
                 elif path == self.crl_path:  # signed by this CA, it would mean another certificate

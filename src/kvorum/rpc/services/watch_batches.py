@@ -17,7 +17,10 @@ BATCH_BYTES_MAX: Final = 64 << 10
 
 
 class Batcher:
-    """The open batches of one server. A send returns False if the client's stream is full."""
+    """The open batches of one server. A response after a quiet interval is sent at once.
+
+    A send returns False if the client's stream is full.
+    """
 
     def __init__(self) -> None:
         self._batches: dict[Call, bytearray] = {}
