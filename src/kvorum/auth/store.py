@@ -133,7 +133,7 @@ class AuthStore:
             self._changed()
         if self.revision != previous:  # any password may have changed
             self._complete_since = self.revision
-            if previous:  # 0 is the first load, before any token exists
+            if previous:  # 0 is the first load, before any login here
                 self._logged_out(None)
         for name, account in list(self._accounts.items()):
             row = backend.get(AUTH_USERS, name)
@@ -195,7 +195,8 @@ class AuthStore:
         """Return whether a password change or deletion has invalidated JWTs of `revision`.
 
         Before `_complete_since` that is unknown, so a user with a password must log in again. One
-        without cannot: its tokens' issuer needs a stale token to read the current revision.
+        without cannot: its tokens come from another issuer, which needs a stale one to read the
+        current revision.
         """
         if revision >= self.revision:
             return False

@@ -38,7 +38,8 @@ def read_range_history(
     """Return the rows of a watch's keys from revision `start` on, and the keys and rows visited.
 
     The rows come in chunks. They are None, and the caller must use `read_history`, if the range has
-    more than `count_max` keys and rows, or reaches `keys_max` keys.
+    more than `count_max` keys and rows, or reaches `keys_max` keys, or if `start` is not above the
+    compact revision.
     """
     # Of the compact revision itself, the index may have dropped rows that a scan would still find.
     if start <= store.compact_revision:
