@@ -2,7 +2,7 @@
 
 With `witness` (a fingerprint of the data; see `console.witness`), a write happens only in that
 history. With `attempt`, a name for the write, a repeat is told what has become of the first.
-A write passes the `mod_revision` and `digest` (a hash) that the page saw, and fails after a change.
+A write passes the revision and the `digest` (a hash) that the page saw, and fails after a change.
 """
 
 from collections.abc import Awaitable, Callable, Sequence

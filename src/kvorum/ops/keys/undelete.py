@@ -3,7 +3,7 @@
 A deleted key's last value is known only if no gap lies between its deletion and today: in a gap,
 it may have been written again. Such a search is refused, and names the point to ask for instead.
 The one exception is the gap after a snapshot file or a lineage that the user has named.
-A *gap* is revisions that no backup has, and a *lineage* one history's backups.
+A *gap* is revisions whose changes are unknown, and a *lineage* one history's backups.
 """
 
 from collections.abc import AsyncGenerator, Iterable, Sequence
