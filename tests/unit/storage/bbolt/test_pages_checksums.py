@@ -162,7 +162,7 @@ def test_damage_gives_the_same_data_or_an_error(tmp_path):
         assert outcomes["stopped", True] > 30, outcomes
 
 
-def _unchecked(page_id, page, element_flag, _=b""):
+def _unchecked(page_id, page, element_flag, bucket=b""):
     return pages.parse_leaf(page_id, page, element_flag)
 
 
