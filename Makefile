@@ -42,7 +42,8 @@ SEEDS = KVORUM_TEST_SEED=$(SEED) PYTHONHASHSEED=$(SEED)
 UNSEEDED = $(BIN)/python -m pytest $(if $(COMPILED),-m "not pure") $(PYTEST_FLAGS)
 SEEDED = $(SEEDS) $(UNSEEDED)
 MARKED = -m '($(1))$(if $(COMPILED), and not pure)'
-PYTEST = $(SEEDED) --deadline=300 --dist loadfile --no-loadscope-reorder
+# The deadline is only for hangs: the longest tests take five minutes while they share the cores.
+PYTEST = $(SEEDED) --deadline=900 --dist loadfile --no-loadscope-reorder
 # The packages that mypyc compiles, and clusters with stock members.
 COMPILED_TESTS := $(addprefix tests/unit/,client cluster datadir embed http2 mvcc peer proto raft \
 	rpc server storage wal base/test_histogram.py) tests/smoke \
