@@ -10,7 +10,7 @@ import pytest
 
 from tests.support.packages import needs
 from tests.support.programs import run_python
-from tests.support.servers import free_port
+from tests.support.servers import free_port, free_port_block
 from tests.support.stock import require_stock_35
 
 pytestmark = [pytest.mark.extended, needs("pifpaf")]
@@ -54,7 +54,7 @@ def test_pifpaf_runs_a_member(commands: Path) -> None:
 
 def test_pifpaf_runs_three_members(commands: Path) -> None:
     # It takes the five ports behind the first, too.
-    ran = pifpaf(commands, f"--port={free_port()}", "--cluster")
+    ran = pifpaf(commands, f"--port={free_port_block(6)}", "--cluster")
     assert ran.returncode == 0, ran.stdout + ran.stderr
     put, key, value, *members, _ = ran.stdout.splitlines()
     assert (put, key, value) == ("OK", "pifpaf", "works")

@@ -41,6 +41,7 @@ LOG_TAIL_CHARS = 4000
 # Below Linux's ephemeral ports, so that no outgoing connection takes a member's port while it
 # restarts.
 _PORT_RANGE = range(12_000, 32_000)
+_BLOCK_RANGE = range(32_000, 32_768)
 
 
 def _own_ports() -> Iterator[int]:
@@ -62,16 +63,31 @@ class ServerError(Exception):
     """A server process failed to start or stop. The message ends with the tail of its log."""
 
 
+def _is_free(port: int) -> bool:
+    with socket.socket() as probe:
+        try:
+            probe.bind(("127.0.0.1", port))
+        except OSError:
+            return False
+        return True
+
+
 def free_port() -> int:
-    """Return an unused TCP port on 127.0.0.1."""
+    """Return an unused TCP port on 127.0.0.1. The ports next to it are other workers'."""
     for port in itertools.islice(_ports, 200):
-        with socket.socket() as probe:
-            try:
-                probe.bind(("127.0.0.1", port))
-            except OSError:
-                continue
+        if _is_free(port):
             return port
     raise ServerError("no free port found")
+
+
+def free_port_block(size: int) -> int:
+    """Return the first of `size` consecutive unused ports, which `free_port` gives to nobody."""
+    firsts = list(_BLOCK_RANGE[:-size:size])
+    SystemRandom().shuffle(firsts)
+    for first in firsts:
+        if all(map(_is_free, range(first, first + size))):
+            return first
+    raise ServerError("no free ports found")
 
 
 def server_command(kind: str = "kvorum") -> list[str]:
