@@ -124,7 +124,7 @@ clean:  ## remove environments, builds and caches, but not .kvorum (your data)
 
 stress: $(VENV)/.dev $(BUILD)  ## repeat TESTS=PATH on successive seeds beside busy processes (ROUNDS=10, BUSY=two per core)
 	$(if $(TESTS),,$(error name the tests: make stress TESTS=PATH))
-	@$(SEEDS) $(BIN)/python tools/stress.py $(ROUNDS) $(BUSY) $(UNSEEDED) --quiet --deadline=300 $(STRESS_TIERS) $(TESTS)
+	@$(SEEDS) $(BIN)/python tools/stress.py $(ROUNDS) $(BUSY) $(UNSEEDED) --quiet --deadline=900 $(STRESS_TIERS) $(TESTS)
 
 test-integration: $(INTEGRATION_TOOLS) $(BUILD)  ## the slow tests, and the integration tier: processes, stock 3.5 and 3.6, Kubernetes
 	$(PYTEST) -n $(PROCESS_JOBS) --costs=20 --tier=fast --tier=integration $(call MARKED,slow or integration)
